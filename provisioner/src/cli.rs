@@ -1,6 +1,7 @@
 //! The command line: what can be asked of the `provisioner` program.
 
 mod apply;
+mod audit;
 mod backup;
 mod bundle;
 mod certs;

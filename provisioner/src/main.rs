@@ -10,7 +10,8 @@ linking::capabilities!(
     VolumeSnapshots,
     EgressProxy,
     Generation,
-    Unbind
+    Unbind,
+    Replication
 );
 
 fn main() -> ExitCode {

@@ -21,7 +21,10 @@ pub(crate) mod status;
 mod verify;
 
 pub use self::apply::{Applied, ApplyOptions, apply};
-pub use self::certificates::{finish_ca_rotation, renew, rotate_encryption, start_ca_rotation};
+pub use self::certificates::{
+    finish_ca_rotation, finish_service_account_rotation, renew, rotate_encryption,
+    start_ca_rotation, start_service_account_rotation,
+};
 pub use self::defragment::defragment;
 pub use self::destroy::{DestroyOptions, Destroyed, clean_registry, destroy, reset};
 pub use self::expiry::{CertificateStatus, HostCertificate, certificate_status};

@@ -15,18 +15,24 @@ use anyhow::Context as _;
 use broker::driver::{
     BackupReport, BackupRules, Context, Credentials, Driver, Report, RestorePoint, Target,
 };
+use broker::hosts::pool::Pool;
 use broker::model::clock::Millis;
 use broker::model::failure::{Failure, FailureKind};
+use broker::model::infrastructure::{PoolState, RouterState};
 use broker::model::parameters::Access;
 use broker::model::record::{Binding, VolumeRequest};
 use broker::service::Service;
 use clap::ValueEnum as _;
 use config::broker::BrokerConfig;
-use config::cluster::ClusterSpec;
+use config::cluster::{ClusterSpec, Registry};
 use config::plans::Plan;
+use config::pool::PoolFile;
+use registry_client::Proof;
 
 use self::session::Session;
 pub(crate) use self::workspace::Workspace;
+use crate::host::edge::Edge;
+use crate::model::input::read_as;
 use crate::operations::backup;
 use crate::operations::credentials::{self, Revoked, Role};
 use crate::operations::{
@@ -42,16 +48,24 @@ pub(crate) struct Provisioner {
     build: String,
     /// The public keys of `backups.key`.
     recipients: String,
+    /// The route registries of the shared settings.
+    registry: Option<Registry>,
+    /// The pool file, if the provider is the built-in pool.
+    pool: Option<PathBuf>,
 }
 
 impl Provisioner {
-    pub(crate) fn new(service: &Service) -> anyhow::Result<Self> {
+    pub(crate) fn new(service: &Service, pool: Option<PathBuf>) -> anyhow::Result<Self> {
         let own = Executable::own().context("cannot read the provisioner's own binary")?;
         Ok(Self {
             config: service.config.clone(),
             executable: Arc::new(Executable::agent().context("cannot read the agent")?),
             build: own.sha256().to_owned(),
             recipients: service.key.recipients(),
+            registry: config::broker::parse_settings(&service.plans.cluster)
+                .ok()
+                .and_then(|it| it.registry),
+            pool,
         })
     }
 
@@ -82,6 +96,37 @@ impl Driver for Provisioner {
 
     fn build(&self) -> String {
         self.build.clone()
+    }
+
+    fn routers(&self) -> Vec<RouterState> {
+        let edge = self
+            .registry
+            .as_ref()
+            .and_then(|it| Edge::with_proof(&it.addresses, it.ca.clone(), Proof::None).ok());
+        let answers = edge.map(|it| it.ask_each(async |client| client.health().await.is_ok()));
+        answers
+            .into_iter()
+            .flatten()
+            .map(|(address, up)| RouterState { address, up })
+            .collect()
+    }
+
+    fn pool(&self) -> Option<PoolState> {
+        let hosts = Pool(read_as(self.pool.as_ref()?, PoolFile::parse).ok()?)
+            .preview()
+            .ok()?;
+        let count = |state| {
+            hosts
+                .iter()
+                .filter(|it| it.state == state && it.blocked.is_none())
+                .count()
+        };
+        let (free, leased) = (count("free"), count("leased"));
+        Some(PoolState {
+            free,
+            leased,
+            unavailable: hosts.len() - free - leased,
+        })
     }
 
     fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {

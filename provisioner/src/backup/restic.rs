@@ -61,22 +61,7 @@ impl Restic {
         bundle: Option<&Bundle>,
         cancel: &CancelToken,
     ) -> Result<Self> {
-        let scratch = TempDir::with_prefix("gatehouse-")?;
-        let mut binary = PathBuf::from(layout::program("restic"));
-        if let Some(bundle) = bundle {
-            binary = scratch.path().join("restic");
-            let item = bundle
-                .item("restic")
-                .context("the bundle lacks restic: create a bundle with this version")?;
-            io::copy(
-                &mut bundle.reader(item)?,
-                &mut OpenOptions::new()
-                    .write(true)
-                    .create_new(true)
-                    .mode(0o700)
-                    .open(&binary)?,
-            )?;
-        }
+        let (scratch, binary) = install(bundle)?;
         let name = &backup.catalog.repository;
         let (repository, s3) = match &backup.catalog.s3 {
             Some(url) => {
@@ -95,6 +80,28 @@ impl Restic {
             s3,
             quota: spec.volume_backups.quota,
             cancel: cancel.clone(),
+        })
+    }
+
+    /// A repository that is not a cluster's: a directory, or a path in a bucket.
+    pub(super) fn at(
+        repository: PathBuf,
+        s3: Option<S3>,
+        password: Zeroizing<String>,
+        bundle: Option<&Bundle>,
+        cancel: &CancelToken,
+    ) -> Result<Self> {
+        let (scratch, binary) = install(bundle)?;
+        // It only sets the time limits.
+        let (quota, cancel) = (10 << 40, cancel.clone());
+        Ok(Self {
+            binary,
+            scratch,
+            repository,
+            password,
+            s3,
+            quota,
+            cancel,
         })
     }
 
@@ -286,7 +293,7 @@ impl Restic {
         Ok(())
     }
 
-    fn run(&self, arguments: &[&str]) -> Result<String> {
+    pub(super) fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut pipe = self.start(arguments)?;
         // A prune may rewrite much of the repository.
         pipe.allow(self.quota / 10);
@@ -294,8 +301,23 @@ impl Restic {
         pipe.finish(result)
     }
 
-    fn start(&self, arguments: &[&str]) -> Result<Pipe> {
-        let mut command = Command::new(&self.binary);
+    /// Whether the repository exists. restic itself would retry a wrong address or bucket for 15 minutes.
+    pub(super) fn probe(&self) -> Result<bool> {
+        let mut command = Command::new("timeout");
+        command.arg("60").arg(&self.binary);
+        let mut pipe = self.start_with(command, &["cat", "config", "--no-lock"])?;
+        match output(&mut pipe) {
+            Err(_) if pipe.exit_code()? == Some(NO_REPOSITORY) => Ok(false),
+            result => pipe.finish(result).map(|_| true),
+        }
+        .with_context(|| format!("cannot open {}", self.repository.display()))
+    }
+
+    pub(super) fn start(&self, arguments: &[&str]) -> Result<Pipe> {
+        self.start_with(Command::new(&self.binary), arguments)
+    }
+
+    fn start_with(&self, mut command: Command, arguments: &[&str]) -> Result<Pipe> {
         command
             .args(["--quiet", "--no-cache", "--retry-lock=1m"])
             .args(arguments)
@@ -320,6 +342,25 @@ impl Restic {
         }
         Pipe::start(command, &self.cancel)
     }
+}
+
+/// A scratch directory, and the binary.
+fn install(bundle: Option<&Bundle>) -> Result<(TempDir, PathBuf)> {
+    let scratch = TempDir::with_prefix("gatehouse-")?;
+    let Some(bundle) = bundle else {
+        return Ok((scratch, layout::program("restic").into()));
+    };
+    let binary = scratch.path().join("restic");
+    let item = bundle
+        .item("restic")
+        .context("the bundle lacks restic: create a bundle with this version")?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o700)
+        .open(&binary)?;
+    io::copy(&mut bundle.reader(item)?, &mut file)?;
+    Ok((scratch, binary))
 }
 
 /// Reads a bucket's credentials file, as environment variables. Given only the path, restic would ignore an invalid file and look
@@ -381,7 +422,7 @@ fn output(pipe: &mut Pipe) -> Result<String> {
     Ok(text)
 }
 
-fn summary<T: DeserializeOwned>(output: &str) -> Result<T> {
+pub(super) fn summary<T: DeserializeOwned>(output: &str) -> Result<T> {
     serde_json::from_str(output.lines().last().unwrap_or_default())
         .context("cannot parse restic's summary: use restic 0.17 or newer")
 }

@@ -62,6 +62,14 @@ enum CertsCommand {
     },
     /// Rotate the key that encrypts secrets in etcd, and re-encrypt them
     RotateEncryption(ChangeArgs),
+    /// Rotate the key that signs service account tokens, in two steps an hour apart
+    RotateServiceAccountKey {
+        /// Run the second step: reject all tokens of the old key, also those in kubeconfigs
+        #[arg(long)]
+        finish: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -116,6 +124,31 @@ pub(super) fn run(args: &CertsArgs, scope: Scope<'_>) -> Result<u8> {
             finish: true,
             change,
         } => change.run(scope, operations::finish_ca_rotation),
+        CertsCommand::RotateServiceAccountKey {
+            finish: false,
+            change,
+        } => {
+            let question = "The API servers restart twice, one master at a time.";
+            let end =
+                change.ask_and_run(scope, question, operations::start_service_account_rotation)?;
+            if end == OK {
+                output::complain(&format!(
+                    "A new key signs tokens. Pods get new ones within an hour, or when they restart. Replace the kubeconfigs \
+                     and token Secrets that are still needed, then run:\n  {}\n",
+                    scope
+                        .target()
+                        .command("certs rotate-service-account-key --finish")
+                ));
+            }
+            Ok(end)
+        }
+        CertsCommand::RotateServiceAccountKey {
+            finish: true,
+            change,
+        } => {
+            let question = "Every token from before the first step stops working: those of kubeconfigs, and of pods that have not renewed theirs.";
+            change.ask_and_run(scope, question, operations::finish_service_account_rotation)
+        }
         CertsCommand::RotateEncryption(change) => {
             let question = "The API servers restart three times, one master at a time.";
             change.ask_and_run(scope, question, operations::rotate_encryption)

@@ -4,7 +4,7 @@ mod owner;
 mod rollout;
 mod run;
 mod store;
-mod text;
+pub(super) mod text;
 mod unbind;
 
 use std::path::{Path, PathBuf};
@@ -150,6 +150,9 @@ pub(super) fn run(args: &FleetArgs) -> Result<u8> {
     }
     let config = broker::service::read_config(&args.config)?;
     let client = Client::new(config.state.clone());
+    if !matches!(args.command, Command::List { .. } | Command::Status { .. }) {
+        super::audit::record_own_command();
+    }
     match &args.command {
         Command::List { tenant, json } => list(&client, tenant.as_deref(), *json),
         Command::Status { cluster, json } => status(&client, cluster.as_deref(), *json),

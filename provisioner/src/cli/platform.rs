@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum as _};
 use config::cluster::{Host, Ssh};
 use config::plans::Size;
 use config::platform::PlatformSpec;
@@ -24,7 +24,7 @@ use super::{FAILED, OK, SpecArgs, certs, exit_code, lock, reset};
 use crate::checks::verify::edge_host;
 use crate::model::input::read_as;
 use crate::model::plan::Approval;
-use crate::operations::platform::{self, Options, PlatformBackup, renewal};
+use crate::operations::platform::{self, Options, Secret, renewal};
 use crate::operations::{self, ApplyOptions, Departures, Environment, Wanted};
 
 #[derive(Debug, Args)]
@@ -73,15 +73,42 @@ enum Command {
         #[arg(default_value = "admin")]
         account: String,
     },
-    /// Run `provisioner fleet` on the broker's host
+    /// Replace secrets, without an outage
+    ///
+    /// It also applies whatever else is pending.
+    Rotate {
+        /// The secrets to replace
+        #[arg(required_unless_present = "all")]
+        secrets: Vec<Secret>,
+        /// Replace all of them
+        #[arg(long, conflicts_with = "secrets")]
+        all: bool,
+        #[command(flatten)]
+        apply: ApplyArgs,
+    },
+    /// Show who did what, from where: operators' commands, orders, downloads of kubeconfigs and failed logins
+    Audit {
+        /// Show entries from this time on, as for journalctl: `2026-12-01`, `yesterday` or `-2h`
+        #[arg(
+            long,
+            value_name = "TIME",
+            default_value = "-7d",
+            allow_hyphen_values = true
+        )]
+        since: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Run `provisioner fleet` on a broker's host
     Fleet(remote::RemoteArgs),
-    /// Run `provisioner pool` on the broker's host
+    /// Run `provisioner pool` on a broker's host
     Pool(remote::RemoteArgs),
     /// Patch and reboot the edge hosts, one at a time
     Maintain(RollArgs),
-    /// Write the platform's secrets and data, and the clusters' backups, to one encrypted file
+    /// Create, list and prove backups of the platform's secrets and data, with the clusters' backups
     Backup(backup::BackupArgs),
-    /// Apply, and take what is lost from a backup: the broker's data, or everything on new edge hosts
+    /// Install the platform on new hosts from a backup
     Restore {
         #[command(flatten)]
         from: backup::BackupFile,
@@ -133,14 +160,17 @@ struct ChangeArgs {
     /// responds, but is no longer an old edge host's. May be repeated
     #[arg(long, value_name = "HOST")]
     abandon: Vec<String>,
-    /// Open a new router to clients although this cluster does not admit it. May be repeated
+    /// Leave out this host, which is down and will return. It is cut off from the others until an `apply` includes it. May be repeated
+    #[arg(long, value_name = "HOST")]
+    without: Vec<String>,
+    /// Open a new router to clients, or use a new CA, although this cluster does not have it. May be repeated
     #[arg(long, value_name = "CLUSTER")]
     skip: Vec<String>,
     /// Generate a new password for this account. May be repeated
     #[arg(long, value_name = "ACCOUNT")]
     new_password: Vec<String>,
-    /// Also revoke the service bindings of those accounts, whose kubeconfigs outlast a password
-    #[arg(long, requires = "new_password")]
+    /// Also revoke the service bindings of the accounts that get a new password, since kubeconfigs outlast it
+    #[arg(long)]
     revoke_bindings: bool,
     /// Apply the file although it undoes a change that was applied from another machine
     #[arg(long)]
@@ -160,8 +190,14 @@ struct ApplyArgs {
 }
 
 impl ChangeArgs {
-    fn options(&self) -> ApplyOptions {
-        ApplyOptions {
+    fn options(&self, rotate: &[Secret]) -> Result<ApplyOptions> {
+        ensure!(
+            !self.revoke_bindings
+                || !self.new_password.is_empty()
+                || rotate.contains(&Secret::Passwords),
+            "--revoke-bindings needs a new password: add --new-password ACCOUNT"
+        );
+        Ok(ApplyOptions {
             departures: Departures {
                 abandon: self.abandon.iter().cloned().collect(),
                 ..Departures::default()
@@ -171,10 +207,12 @@ impl ChangeArgs {
                 new_passwords: self.new_password.clone(),
                 revoke_bindings: self.revoke_bindings,
                 revert: self.revert,
+                rotate: rotate.iter().copied().collect(),
+                without: self.without.iter().cloned().collect(),
                 ..Options::default()
             },
             ..ApplyOptions::default()
-        }
+        })
     }
 }
 
@@ -202,9 +240,23 @@ impl PlatformArgs {
         Ok((wanted, environment))
     }
 
-    fn apply(&self, args: &ApplyArgs, backup: Option<PlatformBackup>) -> Result<u8> {
+    fn status(&self) -> Result<platform::PlatformStatus> {
+        let spec = read_as(&self.file, PlatformSpec::parse)?;
+        let releases = &spec.catalog.value.releases;
+        let has_bundles = spec.bundle.exists() && releases.iter().all(|it| it.bundle.exists());
+        let environment = self.hosts().interruptible(Scope::Platform, true)?;
+        if has_bundles {
+            return Ok(platform::status(&self.wanted()?, &environment)?);
+        }
+        let scratch = tempfile::tempdir()?;
+        let wanted = platform::with_installed_bundles(spec, scratch.path(), &environment)?;
+        Ok(platform::status(&wanted, &environment)?)
+    }
+
+    fn apply(&self, args: &ApplyArgs, backup: Option<&backup::BackupFile>) -> Result<u8> {
         let (wanted, environment) = self.open(args.yes)?;
-        let mut options = args.change.options();
+        let mut options = args.change.options(&[])?;
+        let backup = backup.map(|it| it.backup(&wanted)).transpose()?;
         (options.platform.backup, options.force_lock) = (backup, args.force_lock);
         let result = operations::apply(&wanted, &options, &environment);
         if result.is_ok() {
@@ -213,6 +265,29 @@ impl PlatformArgs {
         }
         exit_code(result)
     }
+
+    fn rotate(&self, args: &ApplyArgs, secrets: &[Secret], all: bool) -> Result<u8> {
+        let (wanted, environment) = self.open(args.yes)?;
+        let mut secrets = if all {
+            Secret::value_variants()
+        } else {
+            secrets
+        }
+        .to_vec();
+        if all && wanted.source()?.spec.pool.is_none() {
+            output::complain("warning: the SSH key on your provider's hosts is not replaced\n");
+            secrets.retain(|it| *it != Secret::SshKey);
+        }
+        let mut options = args.change.options(&secrets)?;
+        options.force_lock = args.force_lock;
+        let code = exit_code(platform::rotate(&wanted, &options, &environment))?;
+        if code == OK {
+            output::print(
+                "The secrets are replaced. Earlier backups of the platform still have the old ones.\n",
+            )?;
+        }
+        Ok(code)
+    }
 }
 
 pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
@@ -220,25 +295,44 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
         Command::Init(init) => vec![init.write(&args.file)?],
         Command::Plan { change, json } => {
             let planned = args.open(false).and_then(|(wanted, environment)| {
-                Ok(platform::plan(&wanted, &change.options(), &environment)?)
+                Ok(platform::plan(
+                    &wanted,
+                    &change.options(&[])?,
+                    &environment,
+                )?)
             });
             let (plan, problems) = super::plan::with_json_error(planned, &args.file, *json)?;
             return super::plan::report(Scope::Platform, &plan, &problems, true, *json);
         }
         Command::Apply(apply) => return args.apply(apply, None),
-        Command::Restore { from, apply } => return args.apply(apply, Some(from.backup())),
+        Command::Restore { from, apply } => return args.apply(apply, Some(from)),
+        Command::Rotate {
+            secrets,
+            all,
+            apply,
+        } => return args.rotate(apply, secrets, *all),
+        Command::Audit { since, json } => {
+            let spec = read_as(&args.file, PlatformSpec::parse)?;
+            let entries =
+                platform::audit_log(&spec, since, &args.hosts().environment(Scope::Platform)?)?;
+            output::print(&match json {
+                true => serde_json::to_string_pretty(&entries)? + "\n",
+                false => text::audit_log(&entries),
+            })?;
+            return Ok(OK);
+        }
         Command::Check => {
             let wanted = args.wanted()?;
             let (spec, pool) = (&wanted.spec, &wanted.source()?.spec.pool);
             let pooled = pool.iter().flat_map(|pool| &pool.value.hosts);
-            let of_edge = spec.masters.iter().map(|host| &host.ssh);
+            let of_edge = spec.hosts().map(|(_, host)| &host.ssh);
             let problems = super::check::ssh_keys(of_edge.chain(pooled.map(|host| &host.ssh)));
             anyhow::ensure!(problems.is_empty(), problems.join("\n"));
             vec![format!(
                 "{} is valid: zone {}, {} edge host(s).",
                 args.file.display(),
                 spec.dns.zone,
-                spec.masters.len()
+                wanted.source()?.spec.routers.len()
             )]
         }
         Command::Certs(CertsCommand::Status(status)) => {
@@ -272,8 +366,7 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             });
         }
         Command::Status { json } => {
-            let (wanted, environment) = args.open(false)?;
-            let status = platform::status(&wanted, &environment)?;
+            let status = args.status()?;
             output::print(&if *json {
                 serde_json::to_string_pretty(&status)? + "\n"
             } else {
@@ -295,7 +388,7 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             let (wanted, environment) = args.open(roll.yes)?;
             return roll.run(|it| operations::maintain(&wanted, it, &environment));
         }
-        Command::Backup(backup) => vec![backup.run(args)?],
+        Command::Backup(backup) => return Ok(output::print(&backup.run(args)?).map(|()| OK)?),
         Command::Renew { name, address } => {
             let renewed = renewal::renew(&Host {
                 name: name.clone(),

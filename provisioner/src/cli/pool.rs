@@ -1,6 +1,6 @@
 //! `provisioner pool`: the built-in host provider, and the operator's commands for it.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
@@ -46,6 +46,21 @@ enum PoolCommand {
         #[arg(long, value_name = "KEY", value_parser = host_key)]
         host_key: Option<String>,
     },
+    /// Keep a host that is not leased from being leased, until it is reimaged or marked clean
+    Quarantine {
+        /// The host's name in the pool
+        host: String,
+        /// What `status` shows
+        #[arg(long, default_value = "by the operator")]
+        reason: String,
+    },
+    /// Write the leases to a new file, in the format of leases.json
+    Backup {
+        /// File to write
+        output: PathBuf,
+    },
+    /// Move the leases from leases.json in `state` to the etcd in `store`
+    Migrate,
     /// Provider protocol: lease a host; exits with 69 if none is available
     Acquire,
     /// Provider protocol: list a cluster's hosts
@@ -68,11 +83,8 @@ impl PoolArgs {
     }
 
     fn is_operators(&self) -> bool {
-        use PoolCommand::{MarkClean, Reimage, Status};
-        matches!(
-            self.command,
-            Status { .. } | Reimage { .. } | MarkClean { .. }
-        )
+        use PoolCommand::{Acquire, List, Release, Resize};
+        !matches!(self.command, Acquire | List | Resize | Release)
     }
 }
 
@@ -80,6 +92,14 @@ pub(super) fn run(args: &PoolArgs) -> Result<u8> {
     if args.file.is_none() && args.is_operators() && !args.file().exists() && remote::has_platform()
     {
         return remote::forward_own_arguments();
+    }
+    if args.is_operators()
+        && !matches!(
+            args.command,
+            PoolCommand::Status { .. } | PoolCommand::Backup { .. }
+        )
+    {
+        super::audit::record_own_command();
     }
     // The broker resolves a relative `ssh.key` against another directory.
     let file = std::path::absolute(args.file()).context("resolve --file")?;
@@ -114,8 +134,38 @@ fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {
         PoolCommand::Status { json: true } => serde_json::to_string_pretty(&pool.status()?)?,
         PoolCommand::Reimage { host } => {
             pool.reimage(host)?;
-            format!("{host} is reimaged and free.")
+            let blocked = pool
+                .status()?
+                .into_iter()
+                .find(|it| it.host == *host)
+                .and_then(|it| it.blocked);
+            match blocked {
+                Some(reason) => format!("{host} is reimaged, but is not leased yet: {reason}."),
+                None => format!("{host} is reimaged and free."),
+            }
         }
+        PoolCommand::Quarantine { host, reason } => {
+            pool.quarantine(host, reason)?;
+            format!("{host} is quarantined.")
+        }
+        PoolCommand::Backup { output } => {
+            anyhow::ensure!(
+                !output.exists(),
+                "{} exists: choose another name",
+                output.display()
+            );
+            let leases = pool.export()?;
+            let write = || {
+                let mut file = files::Replacement::begin(output, 0o600)?;
+                file.write_all(&leases).and_then(|()| file.finish())
+            };
+            write().with_context(|| format!("cannot write {}", output.display()))?;
+            format!("Wrote {}.", output.display())
+        }
+        PoolCommand::Migrate => match pool.migrate()? {
+            true => "Moved the leases to etcd.".to_owned(),
+            false => "There is no file of leases to move.".to_owned(),
+        },
         PoolCommand::MarkClean { host, host_key } => {
             pool.mark_clean(host, host_key.clone())?;
             match pool.status()?.into_iter().find(|it| it.host == *host) {

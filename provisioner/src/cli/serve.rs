@@ -37,7 +37,8 @@ pub(super) fn run(args: &ServeArgs) -> Result<u8> {
         super::unit_user::switch(&args.config)?;
     }
     let service = Service::load(&args.config)?;
-    let driver = Provisioner::new(&service)?;
+    let pool = super::pool::file_of(&service.config.provider).and_then(Result::ok);
+    let driver = Provisioner::new(&service, pool)?;
     let examples = service.check(&driver)?;
     let lint = super::check::broker(&args.config, &service.config, &examples)?;
     if args.check && !lint.files.is_empty() {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use config::cluster::Registry;
 use futures_util::future::join_all;
 use registry_client::jitter::fraction;
-use registry_client::{Client, ClientError, ClientRuntime, Credentials, first_answer};
+use registry_client::{Client, ClientError, ClientRuntime, Credentials, Proof, first_answer};
 
 use crate::model::error::Error;
 use crate::model::pki;
@@ -29,12 +29,21 @@ impl Edge {
     /// # Errors
     /// If an address is none, or the system does not give what a client needs.
     pub(crate) fn new(registry: &Registry) -> Result<Self> {
+        let proof = registry.credentials.clone().into();
+        Self::with_proof(&registry.addresses, registry.ca.clone(), proof)
+    }
+
+    /// As [`Self::new`]. Asking for the health needs no proof.
+    pub(crate) fn with_proof(
+        addresses: &[String],
+        ca: Option<PathBuf>,
+        proof: Proof,
+    ) -> Result<Self> {
         let credentials = Credentials {
-            ca: registry.ca.clone(),
-            proof: registry.credentials.clone().into(),
+            ca: ca.clone(),
+            proof,
         };
-        let clients = registry
-            .addresses
+        let clients = addresses
             .iter()
             .map(|address| Ok(Client::new(address.parse()?, credentials.clone())))
             .collect::<Result<_>>()?;
@@ -42,7 +51,7 @@ impl Edge {
         Ok(Self {
             runtime: Mutex::new(runtime),
             clients,
-            ca: registry.ca.clone(),
+            ca,
         })
     }
 

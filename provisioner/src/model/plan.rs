@@ -199,6 +199,11 @@ impl Plan {
                 Action::Component(earlier, change) if earlier.name == component.name => {
                     difference::make(earlier, change, known, facts.to_mut());
                 }
+                Action::Stop(unit) if component.unit == Some(unit) => {
+                    if let Some(unit) = facts.to_mut().units.get_mut(*unit) {
+                        "inactive".clone_into(&mut unit.state);
+                    }
+                }
                 // Whoever joins anew is stopped before.
                 Action::Etcd(EtcdChange::Join) if component.name == "etcd" => {
                     let unit = component

@@ -283,6 +283,7 @@ fn client(stem: &str, authority: Authority, user: &str, group: Option<&str>) -> 
         names: Vec::new(),
         server: false,
         client: true,
+        is_long_lived: false,
         owner: None,
     }
 }

@@ -103,6 +103,8 @@ pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Call> {
     let mut queries = etcd::questions();
     queries.extend(nodes::questions());
     queries.extend(mutual_tls::questions());
+    let public_keys = agent::layout::shared(agent::component::Shared::ServiceAccountPublic);
+    queries.insert(public_keys.to_owned(), Call::File(public_keys.to_owned()));
     queries.extend([
         (addons::APPLIED.to_owned(), addons::note().call()),
         (

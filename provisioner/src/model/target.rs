@@ -44,7 +44,7 @@ impl Target {
                 self.command("restore")
             ),
             (Remedy::Restore, _) => format!("restore a backup with `{}`", self.command("restore")),
-            (Remedy::Resume, _) => "run `provisioner fleet resume` on its host".to_owned(),
+            (Remedy::Resume, _) => "run `provisioner fleet resume`".to_owned(),
             (Remedy::Run(arguments), _) => format!("run `{}`", self.command(arguments)),
         }
     }

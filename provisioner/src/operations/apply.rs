@@ -60,6 +60,8 @@ pub(super) enum Anew {
     Authorities(Step),
     /// The key that encrypts secrets, by a step.
     Encryption(Step),
+    /// The key that signs service account tokens, by a step.
+    ServiceAccounts(Step),
 }
 
 /// Makes the hosts match the spec, then waits until they serve.
@@ -91,7 +93,7 @@ pub(super) fn wait_until_serving(wanted: &Wanted, site: &Site<'_>) -> Result<()>
 pub(super) struct Reconciler<'a> {
     pub(super) site: Site<'a>,
     wanted: &'a Wanted,
-    options: ApplyOptions,
+    pub(super) options: ApplyOptions,
     /// Workers that could not be reached or locked. Every stage skips them, and retries the workers that an earlier stage skipped.
     unavailable: BTreeMap<String, String>,
     /// Credentials in restored data that have yet to be deleted.
@@ -105,7 +107,10 @@ impl<'a> Reconciler<'a> {
         environment: &'a Environment<'a>,
     ) -> Result<Self> {
         let (mut site, unreachable) = match wanted.platform {
-            Some(_) => (platform::connect(wanted, environment)?, BTreeMap::new()),
+            Some(_) => (
+                platform::connect(wanted, &options.platform, environment)?,
+                BTreeMap::new(),
+            ),
             None => Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?,
         };
         if let Err(error) = site.skip_workers(&unreachable) {
@@ -158,7 +163,7 @@ impl<'a> Reconciler<'a> {
                 Ok(Applied { rounds })
             }
             // Only masters take part in it, and its next step must follow.
-            Ok(rounds) if matches!(anew, Anew::Encryption(_)) => {
+            Ok(rounds) if matches!(anew, Anew::Encryption(_) | Anew::ServiceAccounts(_)) => {
                 self.site.environment.notice(&left);
                 Ok(Applied { rounds })
             }
@@ -299,6 +304,7 @@ impl<'a> Reconciler<'a> {
                 }
                 approval => approval.map(|()| (plan, view.hosts_to_reset()))?,
             };
+            options.platform.announce(site, &view, &plan);
             inventory()?;
             site.add(&leaving)
                 .and_then(|()| site.lock("apply", options.force_lock))
@@ -411,6 +417,9 @@ fn make_anew(anew: Anew, site: &Site<'_>, keys: &KeyStore, view: &mut View<'_>) 
         Anew::Nothing | Anew::Certificates => {}
         Anew::Authorities(step) => {
             view.known.shared = keys.change(site, |it| rotation::authorities(it, step, name))?;
+        }
+        Anew::ServiceAccounts(step) => {
+            view.known.shared = keys.change(site, |it| rotation::service_accounts(it, step))?;
         }
         Anew::Encryption(step) => {
             view.known.shared = keys.change(site, |it| rotation::encryption(it, step))?;

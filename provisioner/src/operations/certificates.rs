@@ -1,7 +1,9 @@
-//! Renewal of certificates, and rotation of the CAs and of the key that encrypts secrets.
+//! Renewal of certificates, and rotation of the CAs and of the keys for secrets and for service accounts.
 //!
 //! A rotation has stages, and each begins when all hosts have finished the one before.
 
+use agent::component::Shared;
+use agent::layout;
 use anyhow::Result;
 
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
@@ -9,8 +11,8 @@ use crate::host::environment::{Environment, Proposal};
 use crate::host::site::{KeyStore, Site};
 use crate::installers::rotate_cas;
 use crate::model::error::Error;
-use crate::model::pki::rotation::Step;
-use crate::model::plan::View;
+use crate::model::pki::rotation::{self, Step};
+use crate::model::plan::{Seen, View};
 use crate::model::render;
 use crate::model::target::Remedy;
 use crate::phases::{addons, authorities};
@@ -81,6 +83,54 @@ pub fn rotate_encryption(wanted: &Wanted, environment: &Environment<'_>) -> Resu
         authorities::encrypt_anew(site, &KeyStore::of(view))
     })?;
     reconciler.run(Anew::Encryption(Step::Forget)).map(drop)
+}
+
+/// Signs service account tokens with a new key. The old one stays valid until [`finish_service_account_rotation`].
+///
+/// # Errors
+/// As [`rotate_encryption`].
+pub fn start_service_account_rotation(
+    wanted: &Wanted,
+    environment: &Environment<'_>,
+) -> Result<(), Error> {
+    let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
+    reconciler.run(Anew::ServiceAccounts(Step::Trust))?;
+    reconciler.run(Anew::ServiceAccounts(Step::Use))?;
+    inspected(wanted, &reconciler.site, |site, view| {
+        addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
+    })
+}
+
+/// Rejects all tokens that the old key has signed.
+///
+/// # Errors
+/// As [`rotate_encryption`]; [`Error::Invalid`] unless the new key signs.
+pub fn finish_service_account_rotation(
+    wanted: &Wanted,
+    environment: &Environment<'_>,
+) -> Result<(), Error> {
+    let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
+    let is_due = inspected(wanted, &reconciler.site, |site, view| {
+        let keyring = KeyStore::of(view).keyring(site)?;
+        let public = layout::shared(Shared::ServiceAccountPublic);
+        let is_same = |it: &Seen<'_>| {
+            it.facts.answer(public) == Some(keyring.text(Shared::ServiceAccountPublic))
+        };
+        let after = rotation::service_accounts(&keyring, Step::Forget)?;
+        let key = Shared::ServiceAccountKey;
+        Ok(after.text(key) != keyring.text(key) || !view.masters().all(is_same))
+    })?;
+    if !is_due {
+        let start = reconciler
+            .site
+            .advise(Remedy::Run("certs rotate-service-account-key"));
+        return Err(Error::Invalid(format!(
+            "no new service account key signs tokens: {start} first"
+        )));
+    }
+    reconciler
+        .run(Anew::ServiceAccounts(Step::Forget))
+        .map(drop)
 }
 
 /// Inspects the hosts, and runs `action` with what they report.

@@ -58,6 +58,9 @@ pub fn maintain(
         return Ok(0);
     }
     site.environment.propose(&Proposal::Plan(&plan))?;
+    if wanted.platform.is_some() {
+        super::platform::audit::record(site, "platform maintain");
+    }
     let journal = Journal::begin(&site.environment.state.journal(&site.spec.name))?;
     let hosts = Vec::from_iter(plan.steps.chunk_by(|a, b| a.host == b.host));
     for (index, steps) in hosts.iter().enumerate() {

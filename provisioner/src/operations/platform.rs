@@ -1,7 +1,11 @@
-//! The operations that only the platform has. Its edge hosts are managed like the masters of a cluster, with other components.
+//! The operations that only the platform has. Its hosts are managed like those of a cluster, with other components.
 
+pub(crate) mod audit;
+mod manifests;
 mod options;
+mod rehearsal;
 pub(crate) mod renewal;
+pub(crate) mod scheduled;
 pub(super) mod status;
 mod usage;
 
@@ -11,23 +15,33 @@ use std::time::SystemTime;
 use agent::call::Call;
 use agent::component::Shared;
 use agent::layout;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
+use broker::model::infrastructure::OffsiteBackup;
 use config::cluster::Host;
 use config::platform::PlatformSpec;
 
+pub use self::audit::{AuditEntry, audit_log};
+pub(crate) use self::manifests::with_installed_bundles;
 pub use self::options::Options;
+pub use self::rehearsal::rehearse;
 pub use self::status::{PlatformStatus, status};
+use super::apply::{Anew, Reconciler, wait_until_serving};
 use super::backup::Recipients;
 use crate::backup::destination;
+use crate::backup::platform::offsite::Repository;
+pub use crate::backup::platform::offsite::Snapshot;
 use crate::backup::platform::{self as archive, Header};
-use crate::host::environment::Environment;
+use crate::host::environment::{CancelToken, Environment};
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
-pub use crate::model::plan::action::PlatformBackup;
+use crate::model::pki::rotation::Step;
+pub use crate::model::plan::action::{OffsiteRepository, PlatformBackup};
 use crate::model::plan::{Plan, View};
 use crate::model::problem::Problem;
-use crate::model::render::platform::{Platform, Record, Store};
+use crate::model::render::platform::{Platform, Record};
+use crate::phases::platform::report;
 use crate::planning::survey::Wanted;
+pub use crate::planning::survey::platform::secrets::Secret;
 use crate::planning::survey::platform::state;
 
 const NOT_INSTALLED: &str =
@@ -42,7 +56,7 @@ pub fn plan(
     options: &super::ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<(Plan, Vec<Problem>), Error> {
-    let site = connect(wanted, environment)?;
+    let site = connect(wanted, &options.platform, environment)?;
     let found = wanted.look(&site)?;
     let mut view = options.departures.view(wanted, &found);
     options.platform.prepare(&mut view, &site)?;
@@ -51,16 +65,53 @@ pub fn plan(
     Ok((plan, problems))
 }
 
+/// Replaces the secrets in [`Options::rotate`], and applies whatever else is pending.
+///
+/// # Errors
+/// As [`apply`](fn@super::apply).
+pub fn rotate(
+    wanted: &Wanted,
+    options: &super::ApplyOptions,
+    environment: &Environment<'_>,
+) -> Result<(), Error> {
+    let mut reconciler = Reconciler::connect(wanted, options.clone(), environment)?;
+    if options.platform.rotate.contains(&Secret::Cas) {
+        for step in [Step::Trust, Step::Use, Step::Forget] {
+            reconciler.options.platform.changes_trust = step != Step::Use;
+            let result = reconciler.run(Anew::Authorities(step));
+            result.map_err(|it| it.followed_by("The old CAs may still be trusted: run `provisioner platform rotate cas` again."))?;
+        }
+    } else {
+        reconciler.run(Anew::Nothing)?;
+    }
+    Ok(wait_until_serving(wanted, &reconciler.site).context("all secrets are replaced")?)
+}
+
+/// Connects to all hosts but those that are left out.
 pub(super) fn connect<'a>(
     wanted: &'a Wanted,
+    options: &Options,
     environment: &'a Environment<'a>,
 ) -> Result<Site<'a>, Error> {
-    let site = Site::connect(&wanted.spec, Some(&wanted.bundle), environment);
-    site.map_err(|it| {
-        Error::from(it).followed_by(
-            "If an edge host is lost, remove it from the file and apply with `--abandon HOST`.",
-        )
-    })
+    let (mut site, mut unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?;
+    for name in &options.without {
+        let host = wanted.spec.hosts().find(|it| it.1.name == *name);
+        let (_, host) =
+            host.ok_or_else(|| Error::Invalid(format!("the platform file has no host {name}")))?;
+        site.disconnect(std::slice::from_ref(host));
+        unreachable.remove(name);
+    }
+    if unreachable.is_empty() {
+        return Ok(site);
+    }
+    let reasons = String::from_iter(
+        unreachable
+            .iter()
+            .map(|(host, reason)| format!("{host}: {reason}\n")),
+    );
+    Err(Error::Unreachable(format!(
+        "{reasons}If a host will return, continue with `--without HOST`. If it is lost, remove it from the file and use `--abandon HOST`."
+    )))
 }
 
 /// The platform as it is.
@@ -71,8 +122,7 @@ pub(super) fn installed(view: &View<'_>) -> Result<Platform> {
 }
 
 /// The newest record of the reachable hosts. It needs no bundle.
-fn read_record(spec: &PlatformSpec, environment: &Environment<'_>) -> Result<Record> {
-    let site = Site::reach_masters(&spec.edge, environment)?;
+fn read_record(site: &Site<'_>) -> Result<Record> {
     let read = |host| site.ask(host, Call::File(Record::PATH.to_owned()), 30).ok();
     let records = site
         .masters()
@@ -80,15 +130,32 @@ fn read_record(spec: &PlatformSpec, environment: &Environment<'_>) -> Result<Rec
     records.max_by_key(|it| it.serial).context(NOT_INSTALLED)
 }
 
-/// The edge host that runs the broker.
+/// The host whose broker runs the tasks, and so has all backups; while none does, any that has a broker.
 pub(crate) fn broker_host(spec: &PlatformSpec, environment: &Environment<'_>) -> Result<Host> {
-    let name = read_record(spec, environment)?
-        .broker
-        .context(NOT_INSTALLED)?;
-    let host = spec.edge.masters.iter().find(|it| it.name == name);
-    host.cloned().with_context(|| {
-        format!("the broker runs on {name}, which is not in `edge`: update the file, or apply it")
-    })
+    let site = Site::reach_masters(&spec.edge, environment)?;
+    Ok(site.host(&leader(&site, &read_record(&site)?)?)?.clone())
+}
+
+fn leader(site: &Site<'_>, record: &Record) -> Result<String> {
+    if !record.has_shared_broker {
+        let name = record.broker.clone().context(NOT_INSTALLED)?;
+        let is_usable = site.host(&name).is_ok();
+        return is_usable.then(|| name.clone()).ok_or_else(|| {
+            anyhow!("the broker runs on {name}, which is unreachable or not in the file")
+        });
+    }
+    let hosts = || {
+        site.masters()
+            .filter(|it| site.host(it).is_ok() && !record.absent.contains(*it))
+    };
+    let mut reports = hosts().filter_map(|it| Some((it, report(site, it).ok()?)));
+    let name = match reports.find(|it| it.1.store_connected) {
+        Some((host, fleet)) => hosts()
+            .find(|it| fleet.infrastructure.leader() == Some(it))
+            .or(Some(host)),
+        None => hosts().next(),
+    };
+    name.map(str::to_owned).context(NOT_INSTALLED)
 }
 
 /// The password of one of the broker's accounts.
@@ -100,7 +167,9 @@ pub fn password(
     account: &str,
     environment: &Environment<'_>,
 ) -> Result<String, Error> {
-    let mut record = read_record(spec, environment)?;
+    let site = Site::reach_masters(&spec.edge, environment)?;
+    let mut record = read_record(&site)?;
+    audit::record(&site, &format!("platform password {account}"));
     record.passwords.remove(account).ok_or_else(|| {
         Error::Invalid(format!(
             "the broker has no account {account}: add it to `accounts`, and apply"
@@ -122,17 +191,15 @@ pub fn back_up(
     site.lock("backup", false)?;
     let found = wanted.look(&site)?;
     let view = wanted.view(&found);
-    let Platform { record, source, .. } = installed(&view)?;
-    let host = record
-        .broker
-        .clone()
-        .filter(|it| site.host(it).is_ok())
-        .context("the broker's host is unreachable, or not installed yet")?;
+    let platform = installed(&view)?;
+    let (record, source) = (platform.record.clone(), &platform.source);
+    let (host, now) = (leader(&site, &record)?, SystemTime::now());
+    audit::record(&site, "platform backup create");
     let keys = (!view.known.shared.is_empty()).then(|| KeyStore::of(&view));
     let keyring = keys
         .context("no edge host has all of the platform's CAs")?
         .keyring(&site)?;
-    archive::snapshot_registry(&site, &host, record.store != Some(Store::Etcd))?;
+    archive::snapshot(&site, &host, &platform)?;
     let versions = source
         .spec
         .catalog
@@ -142,18 +209,82 @@ pub fn back_up(
         .map(|it| it.version.to_string());
     let header = Header {
         format: archive::FORMAT,
-        taken: daemon::timestamp::rfc3339(SystemTime::now()),
+        taken: daemon::timestamp::rfc3339(now),
         record,
         keys: Shared::ALL
             .map(|it| (layout::shared(it).to_owned(), keyring.text(it).to_owned()))
             .into(),
         bundles: source.bundles.iter().cloned().zip(versions).collect(),
     };
-    Ok(destination::file(file, |output| {
+    destination::file(file, |output| {
         archive::pack(&site, &host, &source.bundles, |it| {
             archive::write(output, &recipients.0, &header, it)
         })
-    })?)
+    })?;
+    // Without a quorum, or with an older broker, the backup only goes unreported.
+    let taken = daemon::timestamp::unix_seconds(now).to_string();
+    let _ = site.run(
+        &host,
+        &[archive::PROVISIONER, "platform", "backup", "taken", &taken],
+        "",
+    );
+    Ok(())
+}
+
+/// On a broker's host: counts a backup file as an off-site backup, unless those are scheduled.
+pub(crate) fn note_backup(taken: u64) -> Result<()> {
+    let config =
+        broker::service::read_config(crate::model::render::platform::broker::CONFIG.as_ref())?;
+    let client = broker::admin::client::Client::new(config.state);
+    let state = client
+        .fleet()?
+        .infrastructure
+        .offsite_backup
+        .unwrap_or_default();
+    if state.interval.is_none() {
+        client.record_offsite_backup(OffsiteBackup {
+            taken: Some(taken),
+            ..state
+        })?;
+    }
+    Ok(())
+}
+
+/// Where the scheduled backups are. `directory` replaces the file's, which this machine may have mounted elsewhere.
+///
+/// # Errors
+/// If the file has no `backups`.
+pub fn offsite_repository(
+    wanted: &Wanted,
+    directory: Option<&Path>,
+) -> Result<OffsiteRepository, Error> {
+    let spec = &wanted.source()?.spec;
+    let missing = "the platform file has no `backups`: add that section, or name a backup file and its key with --identity";
+    let mut config = spec
+        .backups
+        .as_ref()
+        .ok_or_else(|| Error::Invalid(missing.to_owned()))?
+        .value
+        .clone();
+    if let Some(directory) = directory {
+        (config.s3, config.directory) = (None, Some(directory.to_owned()));
+    }
+    Ok(OffsiteRepository {
+        config,
+        zone: wanted.spec.dns.zone.to_string(),
+        bundle: Some(spec.bundle.clone()),
+    })
+}
+
+/// The scheduled backups, oldest first.
+///
+/// # Errors
+/// If there is no repository, or it cannot be read.
+pub fn snapshots(
+    repository: &OffsiteRepository,
+    cancel: &CancelToken,
+) -> Result<Vec<Snapshot>, Error> {
+    Ok(Repository::open(repository, cancel)?.snapshots()?)
 }
 
 /// Reads a whole backup, and checks it against the file. Returns when it was taken.
@@ -161,15 +292,23 @@ pub fn back_up(
 /// # Errors
 /// If it is damaged, or needs another key, zone or bundle.
 pub fn verify_backup(wanted: &Wanted, backup: &PlatformBackup) -> Result<String, Error> {
-    let header = archive::verify(backup).map_err(Error::invalid)?;
+    let cancel = &CancelToken::default();
+    let header = archive::verify(backup, cancel).map_err(Error::invalid)?;
+    check_header(wanted, &header)?;
+    if matches!(backup, PlatformBackup::Offsite(..)) {
+        archive::read(backup, cancel, |_| Ok(()))?;
+    }
+    Ok(header.taken)
+}
+
+fn check_header(wanted: &Wanted, header: &Header) -> Result<(), Error> {
     let zone = &header.record.zone;
     if *zone != wanted.spec.dns.zone.to_string() {
         return Err(Error::Invalid(format!(
             "the backup is of the zone {zone}: use that platform's file"
         )));
     }
-    state::check_bundles(&header, wanted.source()?).map_err(Error::invalid)?;
-    Ok(header.taken)
+    state::check_bundles(header, wanted.source()?).map_err(Error::invalid)
 }
 
 /// Checks that destroying the platform would leave no ordered cluster behind.
@@ -180,7 +319,7 @@ pub fn ensure_unused(wanted: &Wanted, environment: &Environment<'_>) -> Result<(
     let found = wanted.look(&Site::reach_masters(&wanted.spec, environment)?)?;
     let view = wanted.view(&found);
     let is_complete = view.hosts.len() == wanted.spec.masters.len();
-    if is_complete && state::recorded(&view)?.is_none_or(|record| record.broker.is_none()) {
+    if is_complete && state::recorded(&view)?.is_none_or(|record| !record.has_broker()) {
         return Ok(());
     }
     let obstacle = match status(wanted, environment)?

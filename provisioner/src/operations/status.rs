@@ -328,7 +328,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
     problems.extend(health::network::sysctl_problems(view, seen));
     problems.extend(health::isolation::problems(view, seen));
     problems.extend(health::network_policy::problem(view, seen));
-    if seen.role.is_worker() {
+    if view.runs_pods(seen.role) {
         match view.cluster.node(&seen.host.name) {
             Some(node) if node.vacated => {
                 problems.push(

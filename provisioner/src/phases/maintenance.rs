@@ -88,7 +88,7 @@ fn steps(view: &View<'_>, seen: &Seen<'_>, reason: &str, always_reboots: bool) -
                 .node(&it.host.name)
                 .is_some_and(|it| it.vacated || !it.cordoned)
     };
-    let drains = seen.role.is_worker() && view.workers().any(takes_pods);
+    let drains = view.runs_pods(seen.role) && view.workers().any(takes_pods);
     let what = match (view.spec.maintenance.command.is_empty(), always_reboots) {
         (true, true) => "reboot",
         (true, false) => "reboot if necessary",
@@ -109,7 +109,7 @@ fn steps(view: &View<'_>, seen: &Seen<'_>, reason: &str, always_reboots: bool) -
     );
     if drains || is_drained(view, seen) {
         steps.push(nodes::return_step(&PHASE, name));
-    } else if seen.role.is_worker() {
+    } else if view.runs_pods(seen.role) {
         for (what, change) in [
             ("wait until its pods are ready", nodes::Change::Settle),
             ("wait for its ingress pod", nodes::Change::Serve),
@@ -141,7 +141,7 @@ fn is_drained(view: &View<'_>, seen: &Seen<'_>) -> bool {
 
 fn is_healthy(view: &View<'_>, seen: &Seen<'_>) -> bool {
     let units = units(view, seen);
-    let is_member = seen.role.is_worker() || units.contains(&render::etcd::UNIT);
+    let is_member = view.runs_pods(seen.role) || units.contains(&render::etcd::UNIT);
     units.iter().all(|it| seen.facts.is_active(it))
         && !is_drained(view, seen)
         && (!is_member || view.cluster.is_up(seen.role, &seen.host.name) == Some(true))
@@ -213,7 +213,7 @@ fn stop_serving(site: &Site<'_>, host: &str, what: &Maintenance) -> Result<()> {
     if what.units.contains(&render::etcd::UNIT) {
         etcd::step_down(site, host);
     }
-    if site.is_worker(host) {
+    if site.is_worker(host) && !what.units.contains(&platform::ROUTER_UNIT) {
         nodes::remove_ingress_if_drained(site, host)?;
     }
     let serving = [

@@ -138,7 +138,7 @@ pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let name = &record.name;
         let step = |what: &str, action| Step::new(phase.name, name, what, reason, action).alone();
         let abandoned = view.abandoned.contains(name);
-        if record.role.is_worker() {
+        if view.runs_pods(record.role) {
             let placement = &placements[name];
             plan.steps
                 .extend(volumes::departure(phase, view, name, placement));

@@ -1,45 +1,81 @@
-//! The steps that only edge hosts have: the routers and their store, the broker and its pool.
+//! The steps that only the platform's hosts have: the routers and their store, the brokers and their pool.
 //!
 //! Data is copied first, then the [`Record`] says so on every host, and only then does a process use it. An interrupted run
 //! therefore repeats a copy only while nobody has changed its target.
 
 mod broker;
+mod broker_plan;
 pub(crate) mod pool;
+mod secrets;
 
 use agent::call::Call;
-use agent::component::{Component, Content, File};
-use agent::edge::{BROKER_FILE, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT};
+use agent::component::{Content, File};
+use agent::edge::{BROKER_FILE, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT, Task};
 use agent::facts::Facts;
 use anyhow::Result;
+use config::cluster::Host;
+use config::platform::FILES;
 
-pub(crate) use self::broker::{FLEET, fleet_query, wait_for_rollouts};
+pub(crate) use self::broker::{FLEET, fleet_query, report, wait_for_rollouts};
 use super::{CLOSING, Phase, authorities, bundle, etcd, guard, nodes, record};
 use crate::backup::platform as archive;
 use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::action::PlatformChange as Change;
 use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::render::etcd::etcdctl;
+use crate::model::render::platform::broker::SSH_KEY;
 use crate::model::render::platform::{
-    BROKER_UNIT, Platform, ROUTER_UNIT, Record, STORE_CONFIG, Store,
+    BROKER_UNIT, BUNDLES, Platform, REGISTRY_ETCD_USER, ROUTER_UNIT, Record, STORE_CONFIG, Store,
 };
 
 /// The query that succeeds where the broker has its data.
 pub(crate) const BROKER_DATA: &str = "broker-data";
+/// The one that prints the broker's public SSH key.
+pub(crate) const PUBLIC_KEY: &str = "broker-public-key";
 /// The one that succeeds while a router uses its embedded store.
 const EMBEDDED: &str = "embedded-store";
+/// The one that lists the broker's bundles, by their manifests, and its copies of the operator's files.
+const BROKER_FILES: &str = "broker-files";
+/// The one that shows the roles of the routers' etcd user.
+const ROUTER_ROLES: &str = "router-roles";
 
-/// What each edge host is asked, by name.
+/// What each master is asked, by name.
 pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
-    let files = [Record::PATH, KNOWN_HOSTS].map(|path| (path, Call::File(path.to_owned())));
-    let has_data = ["test", "-s", BROKER_FILE].map(str::to_owned);
+    let files = [Record::PATH, KNOWN_HOSTS, SSH_KEY];
+    let files = files.map(|path| (path.to_owned(), Call::File(path.to_owned())));
+    let shell = |script: String| Call::Command(vec!["sh".to_owned(), "-c".to_owned(), script]);
     let checks = [
-        (BROKER_DATA, Call::Command(has_data.into())),
+        (
+            BROKER_DATA,
+            shell(format!(
+                "test -s {BROKER_FILE} -o -s {BROKER_FILE}.migrated"
+            )),
+        ),
+        (
+            PUBLIC_KEY,
+            shell(format!("ssh-keygen -y -P '' -f {SSH_KEY}")),
+        ),
         (EMBEDDED, Call::IsLocked(REGISTRY_FILE.to_owned())),
+        (
+            BROKER_FILES,
+            shell(format!(
+                "ls -d {BUNDLES}/*/{MANIFEST} {FILES}/broker/*; true"
+            )),
+        ),
+        (
+            ROUTER_ROLES,
+            Call::Command(etcdctl(&[
+                "--command-timeout=2s",
+                "--dial-timeout=1s",
+                "user",
+                "get",
+                REGISTRY_ETCD_USER,
+            ])),
+        ),
     ];
-    files
-        .into_iter()
-        .chain(checks)
-        .map(|(name, call)| (name.to_owned(), call))
+    let checks = checks.map(|(name, call)| (name.to_owned(), call));
+    files.into_iter().chain(checks)
 }
 
 /// Whether an uploaded bundle has lost files. The query that lists them is named after its directory.
@@ -61,6 +97,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     it.record("record", |_| {});
     bundle::plan(&Phase::named("bundle", &[]), view, &mut it.plan);
     let first = it.plan.steps.len();
+    it.returning_hosts();
     it.guards();
     it.keys();
     if it.platform().has_etcd {
@@ -71,14 +108,17 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
                 ..it.plan
             };
         }
+        it.router_user();
     }
     it.everywhere(&Phase::named("setup", &["tools", "certificates"]));
     it.store();
     it.routers();
-    it.broker();
+    it.brokers();
+    it.retire_secrets();
     it.bindings();
     it.admission();
     it.departures();
+    it.revoke_ssh_keys();
     if let Some(applied) = view.extras.applied.clone() {
         it.record(CLOSING, |it| (it.fields, it.edits) = applied);
     }
@@ -119,7 +159,7 @@ impl Planner<'_> {
         self.everywhere(&Phase::named(name, &["platform record"]));
     }
 
-    /// Adds a step on the broker's host.
+    /// Adds a step on a broker's host.
     fn step(&mut self, phase: &'static str, what: &str, reason: &str, change: Change) {
         self.plan.steps.push(Step::new(
             phase,
@@ -143,6 +183,43 @@ impl Planner<'_> {
         );
     }
 
+    /// The broker of a host that was left out may accept old passwords. It must not run when the guards admit that host again.
+    fn returning_hosts(&mut self) {
+        let absent = self.platform().record.absent;
+        for seen in self.view.hosts.clone() {
+            if absent.contains(&seen.host.name) && seen.facts.has_own(BROKER_UNIT) {
+                let (what, reason) = ("stop its broker", "it may have outdated secrets");
+                let step = Step::new(
+                    "guard",
+                    &seen.host.name,
+                    what,
+                    reason,
+                    Action::Stop(BROKER_UNIT),
+                );
+                self.plan.steps.push(step);
+            }
+        }
+    }
+
+    fn router_user(&mut self) {
+        let has_role = |roles: &str| {
+            roles
+                .split_once("Roles:")
+                .is_some_and(|it| it.1.contains(REGISTRY_ETCD_USER))
+        };
+        let exists = self
+            .view
+            .masters()
+            .any(|it| it.facts.answer(ROUTER_ROLES).is_some_and(has_role));
+        if !exists && self.platform().has_shared_broker() {
+            let (what, reason) = (
+                "add the routers' etcd user",
+                "they must not reach the broker's records",
+            );
+            self.step("etcd", what, reason, Change::AddRouterUser);
+        }
+    }
+
     fn guards(&mut self) {
         guard::plan_arrivals(
             &Phase::named("guard", &["nodeguard"]),
@@ -158,7 +235,7 @@ impl Planner<'_> {
                 *content = Content::Text(text.clone());
             }
         }
-        for seen in &self.view.hosts {
+        for seen in self.view.masters() {
             self.plan.component(
                 &Phase::named("authorities", &[]),
                 &self.view,
@@ -180,7 +257,7 @@ impl Planner<'_> {
             .extras
             .backup
             .clone()
-            .filter(|_| record.broker.is_none())
+            .filter(|_| !record.has_broker())
         {
             self.step(
                 "store",
@@ -256,95 +333,6 @@ impl Planner<'_> {
         }
     }
 
-    fn broker(&mut self) {
-        const PHASE: Phase = Phase::named("broker", &["broker"]);
-        let Platform {
-            source,
-            record,
-            broker,
-            ..
-        } = self.platform();
-        let Some(seen) = self
-            .view
-            .hosts
-            .iter()
-            .find(|it| it.host.name == broker.name)
-            .copied()
-        else {
-            return;
-        };
-        for (release, directory) in source
-            .spec
-            .catalog
-            .value
-            .releases
-            .iter()
-            .zip(&source.bundles)
-        {
-            if !seen
-                .facts
-                .files
-                .contains_key(&format!("{directory}/{MANIFEST}"))
-                || is_bundle_damaged(seen.facts, directory)
-            {
-                let change = Change::Bundle(release.bundle.clone(), directory.clone());
-                self.step(
-                    PHASE.name,
-                    &format!("upload the bundle of {}", release.version),
-                    "the broker does not have it",
-                    change,
-                );
-            }
-        }
-        let old_host = record.broker.clone().filter(|it| *it != broker.name);
-        if let Some(old) = &old_host {
-            self.stop_broker(PHASE.name, old, "its host is being removed");
-            self.step(
-                PHASE.name,
-                &format!("copy the broker's data from {old}"),
-                "the broker moves here",
-                Change::Fetch(old.clone(), source.bundles.clone()),
-            );
-        }
-        if old_host.is_some() || record.is_restoring && record.broker.is_none() {
-            for component in PHASE.components(&self.view.context(&seen)) {
-                self.plan.component(
-                    &PHASE,
-                    &self.view,
-                    &seen,
-                    Component {
-                        unit: None,
-                        ready: None,
-                        ..component
-                    },
-                );
-            }
-            self.step(
-                PHASE.name,
-                "fill the broker's store",
-                "its data was copied here",
-                Change::RestoreBroker {
-                    is_old: old_host.is_none(),
-                },
-            );
-            self.record(PHASE.name, |it| it.broker = Some(broker.name.clone()));
-        } else {
-            for host in pool::to_enrol(&source.spec, seen.facts) {
-                let what = format!("set up SSH to the pool's {}", host.name);
-                self.step(
-                    PHASE.name,
-                    &what,
-                    "the broker does not know that host",
-                    Change::Enrol(host),
-                );
-            }
-        }
-        self.everywhere(&Phase::named(PHASE.name, &["broker fence"]));
-        self.plan.components(&PHASE, &self.view, &seen);
-        self.record(PHASE.name, |it| it.broker = Some(broker.name));
-        self.everywhere(&Phase::named(PHASE.name, &["broker route"]));
-    }
-
     fn bindings(&mut self) {
         for account in self.view.extras.unbind.clone() {
             let what = format!("revoke the bindings of {account}");
@@ -360,37 +348,31 @@ impl Planner<'_> {
         }
     }
 
-    fn reinstalled_hosts(&mut self) {
-        for host in pool::hosts(&self.platform().source.spec) {
-            if self.view.extras.reinstalled.contains(&host.name) {
-                let what = format!("set up SSH to the pool's {} again", host.name);
-                self.step(
-                    CLOSING,
-                    &what,
-                    "it rejects the broker's key, or needs another host key",
-                    Change::Enrol(host),
-                );
-            }
-        }
-    }
-
     fn admission(&mut self) {
         const NAME: &str = "clusters";
         let platform = self.platform();
-        if platform.record.routers != platform.router_addresses() {
+        let rotation = &platform.record.rotation;
+        let has_new_routers = platform.record.routers != platform.router_addresses();
+        if has_new_routers || rotation.ca_serial != rotation.clusters_ca_serial {
             let change = Change::RollOut {
                 skip: self.view.extras.skip.clone(),
                 is_restored: platform.record.is_restoring,
             };
-            self.step(
-                NAME,
-                "update the routers of all clusters",
-                "their node guards admit only the routers that they know",
-                change,
-            );
+            let (what, reason) = match has_new_routers {
+                true => (
+                    "update the routers of all clusters",
+                    "their node guards admit only the routers that they know",
+                ),
+                false => (
+                    "update the CAs that all clusters trust",
+                    "the route registry's are being replaced",
+                ),
+            };
+            self.step(NAME, what, reason, change);
         }
         self.record(NAME, |it| {
-            (it.routers, it.is_restoring) = (platform.router_addresses(), false)
+            (it.routers, it.is_restoring) = (platform.router_addresses(), false);
+            it.rotation.clusters_ca_serial = it.rotation.ca_serial;
         });
         if self.platform().record != platform.record {
             self.guards();
@@ -398,7 +380,14 @@ impl Planner<'_> {
     }
 
     fn departures(&mut self) {
-        for host in self.view.hosts_to_reset() {
+        self.departing_brokers();
+        let is_router = |host: &Host| {
+            self.view
+                .platform
+                .iter()
+                .any(|it| it.record.routers.contains(&host.address))
+        };
+        for host in Vec::from_iter(self.view.hosts_to_reset().into_iter().filter(is_router)) {
             let step = Step::new(
                 "departures",
                 &host.name,
@@ -428,18 +417,28 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         Change::Bundle(bundle, directory) => broker::upload_bundle(site, host, bundle, directory),
         Change::Unpack(backup) => {
             site.stop(host, BROKER_UNIT)?;
-            archive::unpack(site, host, &mut archive::open(backup)?.1)
+            archive::unpack(site, host, backup)
         }
-        Change::Fetch(from, without) => {
-            archive::pack(site, from, without, |it| archive::unpack(site, host, it))
-        }
+        Change::Copy { from, path } => broker::copy(site, from, host, path),
+        Change::KnownHosts(text) => site
+            .perform(host, Task::SetKnownHosts(text.clone()))
+            .map(drop),
+        Change::AddRouterUser => add_router_user(site, host),
+        Change::MigrateBroker { has_pool } => broker::migrate(site, host, *has_pool),
+        Change::AwaitReplica(names) => broker::await_replica(site, host, names),
+        Change::AuthorizedKeys {
+            logins,
+            add,
+            remove,
+        } => pool::change_keys(site, host, logins, add, remove),
+        Change::AskHosts(logins) => pool::ask_hosts(site, host, logins),
         Change::RestoreRegistry => {
             let create = ["install", "-dm700", "-ogatehouse", "-ggatehouse", STATE];
             site.run(host, &create, "")?;
             fill_store().map(drop)
         }
         Change::MigrateRegistry => {
-            archive::snapshot_registry(site, host, true)?;
+            archive::snapshot_embedded_registry(site, host)?;
             if !fill_store()? {
                 // The router would reject a store with another ID. It has no cluster to serve.
                 site.stop(host, ROUTER_UNIT)?;
@@ -448,11 +447,18 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             }
             archive::discard_snapshot(site, host)
         }
-        Change::RestoreBroker { is_old } => broker::restore(site, host, *is_old),
+        Change::RestoreBroker {
+            is_shared,
+            has_pool,
+        } => broker::restore(site, host, *is_shared, *has_pool),
         Change::Unbind(account) => {
             broker::fleet(site, host, &["unbind", "--yes", "--account", account]).map(drop)
         }
-        Change::Enrol(target) => pool::enrol(site, host, target),
+        Change::Enrol {
+            target,
+            brokers,
+            key,
+        } => pool::enrol(site, brokers, target, key),
         Change::RollOut {
             skip,
             is_restored: false,
@@ -462,4 +468,23 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             broker::roll_out(site, host, skip).and(broker::fleet(site, host, &["pause"]).map(drop))
         }
     }
+}
+
+/// The last command completes it, and the others can be repeated.
+fn add_router_user(site: &Site<'_>, host: &str) -> Result<()> {
+    let (etcd, name) = (site.etcd(host), REGISTRY_ETCD_USER);
+    for (kind, more) in [("role", None), ("user", Some("--no-password"))] {
+        if etcd.run(&[kind, "get", name]).is_err() {
+            etcd.run(&Vec::from_iter([kind, "add", name].into_iter().chain(more)))?;
+        }
+    }
+    etcd.run(&[
+        "role",
+        "grant-permission",
+        name,
+        "--prefix=true",
+        "readwrite",
+        "/gatehouse/",
+    ])?;
+    etcd.run(&["user", "grant-role", name, name]).map(drop)
 }

@@ -87,6 +87,7 @@ impl Client {
                 organization: None,
                 names: vec!["127.0.0.1".to_owned()],
                 server,
+                is_long_lived: false,
                 owner: None,
             })
         };

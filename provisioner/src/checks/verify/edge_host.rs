@@ -7,15 +7,14 @@ use std::path::Path;
 use agent::component::{Authority, Shared};
 use agent::layout;
 use anyhow::{Context as _, Result};
-use config::cluster::Registry;
-use config::registrar::Credentials;
 use config::router::RouterConfig;
+use registry_client::Proof;
 use serde_json::Value;
 
 use super::router::{HTTPS, Router, bounded, read};
 use crate::host::edge::Edge;
 use crate::model::input::read_as;
-use crate::model::render::platform::{OPERATOR_TOKEN, ROUTER_ADMIN, ROUTER_CA};
+use crate::model::render::platform::{ROUTER_ADMIN, ROUTER_CA};
 
 /// One line for each problem.
 pub(crate) fn problems(zone: &str) -> Vec<String> {
@@ -83,14 +82,8 @@ fn registry() -> Result<()> {
         .registry
         .and_then(|it| it.api)
         .context("its router has no route registry")?;
-    let edge = Edge::new(&Registry {
-        addresses: api
-            .addresses
-            .iter()
-            .map(|it| format!("https://{it}"))
-            .collect(),
-        ca: Some(layout::shared(Shared::AuthorityCertificate(Authority::Cluster)).into()),
-        credentials: Credentials::Token(OPERATOR_TOKEN.into()),
-    })?;
+    let addresses = Vec::from_iter(api.addresses.iter().map(|it| format!("https://{it}")));
+    let ca = layout::shared(Shared::AuthorityCertificate(Authority::Cluster));
+    let edge = Edge::with_proof(&addresses, Some(ca.into()), Proof::None)?;
     edge.ask(async |client| client.health().await).map(drop)
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use broker::admin::client::{BindingSelection, Client};
 use broker::driver::Target;
 use broker::model::record::{Binding, OperationState};
@@ -84,6 +84,18 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
     );
     let client = Client::new(config.state.clone());
     let target = client.target(&args.cluster)?;
+    if let Some(own) = &config.replication
+        && matches!(words[0], "restore" | "volume")
+    {
+        let infrastructure = client.fleet()?.infrastructure;
+        let leader = infrastructure
+            .leader()
+            .context("no broker leads: see `provisioner fleet status`")?;
+        ensure!(
+            leader == own.name,
+            "this command uses the cluster's backups: run it on {leader}, whose broker leads"
+        );
+    }
     let user = become_owner(config)?;
     let workspace = Workspace::create(config, &target)?;
     let matches = match parse(

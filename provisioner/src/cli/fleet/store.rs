@@ -27,6 +27,12 @@ pub(super) enum Command {
         /// File from `fleet store backup`
         file: PathBuf,
     },
+    /// Move the embedded store's records to the etcd in `store`; stop the broker first
+    Migrate,
+    /// With `replication`, let this broker lead although it may lack the newest backups
+    ///
+    /// Use it when every broker that has all backups is lost. The others then copy this one's, and delete any newer ones.
+    Promote,
     /// Continue with an old or empty store, or without lost backups; stop the brokers first
     ///
     /// Corrects the records by the provider's hosts and the backup files, cancels unfinished operations, and pauses the
@@ -82,6 +88,14 @@ async fn execute(command: &Command, config: &BrokerConfig) -> Result<u8> {
                 "Restored the store. Clusters: {}.\nIf a broker has run since the backup, run `provisioner fleet store accept` next.\n",
                 dump.clusters()
             )
+        }
+        Command::Migrate => match open(config).await?.migrate().await? {
+            true => "Moved the records to etcd.\n".to_owned(),
+            false => "There is no embedded store to move.\n".to_owned(),
+        },
+        Command::Promote => {
+            client.promote()?;
+            "This broker takes over. Check each cluster's backups with `provisioner fleet status CLUSTER`.\n".to_owned()
         }
         Command::Accept { dry_run, yes } => return accept(config, *dry_run, *yes).await,
         Command::Resolve => {

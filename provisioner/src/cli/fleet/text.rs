@@ -7,6 +7,7 @@ use broker::fleet::{
     Details, Due, Fleet, FleetUpgrade, FleetUpgradeState, Node, OperationReport, Problem, Seconds,
     Summary,
 };
+use broker::model::infrastructure::{BrokerState, Infrastructure, PoolState};
 use broker::model::record::{Chore, OperationState, Phase, Subject};
 use daemon::output::printable;
 use daemon::table::table;
@@ -56,6 +57,37 @@ pub(super) fn list(fleet: &Fleet) -> String {
     table(head, fleet.clusters.iter().map(row))
 }
 
+/// One line for each part that the broker knows of.
+pub(in crate::cli) fn infrastructure(found: &Infrastructure) -> String {
+    let mut text = String::new();
+    if !found.brokers.is_empty() {
+        let state = |it: &BrokerState| match (it.leader, it.in_sync) {
+            (true, _) => format!("{} (leader)", it.name),
+            (false, true) => it.name.clone(),
+            (false, false) => format!("{} (lacks backups)", it.name),
+        };
+        text += &format!(
+            "Brokers: {}\n",
+            Vec::from_iter(found.brokers.iter().map(state)).join(", ")
+        );
+    }
+    if let Some(PoolState {
+        free,
+        leased,
+        unavailable,
+    }) = found.pool
+    {
+        text += &format!("Pool: {free} free, {leased} leased, {unavailable} unavailable\n");
+    }
+    if let Some(backup) = &found.offsite_backup {
+        text += &format!(
+            "Newest off-site backup: {}\n",
+            backup.taken.map_or_else(|| "none".to_owned(), time)
+        );
+    }
+    text
+}
+
 pub(super) fn fleet(fleet: &Fleet) -> String {
     let totals = &fleet.totals;
     let states = Summary::STATES.iter();
@@ -84,6 +116,7 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
         (totals.need_reboot > 0)
             .then(|| format!("Hosts that need a reboot: {}\n", totals.need_reboot)),
     );
+    text += &infrastructure(&fleet.infrastructure);
     text += &holds(fleet);
     if let Some([before, after]) = fleet.clock_gap.map(|it| it.map(time)) {
         text += &format!(

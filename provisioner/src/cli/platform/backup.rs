@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
+use daemon::{output, table};
 
 use super::PlatformArgs;
 use crate::model::input::read_as;
 use crate::operations::backup::Recipients;
-use crate::operations::platform::{self, PlatformBackup};
+use crate::operations::platform::{self, PlatformBackup, scheduled};
+use crate::operations::{CancelToken, Wanted};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, arg_required_else_help = true)]
@@ -25,6 +27,33 @@ enum Command {
     Create(CreateArgs),
     /// Check that a backup decrypts and is undamaged, and that platform.yaml has the zone and the bundles to restore it
     Verify(BackupFile),
+    /// Prove a backup: unpack it on this machine, open its stores, and restore each cluster's newest backup to a temporary etcd
+    ///
+    /// It contacts no host. It needs as much space as the backup has data, and leaves nothing behind.
+    Rehearse {
+        #[command(flatten)]
+        backup: BackupFile,
+        /// Where to unpack it
+        #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+        scratch: PathBuf,
+    },
+    /// List the scheduled backups
+    List {
+        #[command(flatten)]
+        place: Place,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Take this host's scheduled backup, if it is due
+    #[command(hide = true)]
+    Scheduled,
+    /// Link the clusters' backups on this host into a directory that does not change
+    #[command(hide = true)]
+    Freeze,
+    /// Tell this host's broker of a backup file
+    #[command(hide = true)]
+    Taken { seconds: u64 },
 }
 
 #[derive(Debug, Args)]
@@ -39,29 +68,110 @@ struct CreateArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct BackupFile {
-    /// File from `provisioner platform backup`
-    backup: PathBuf,
-    /// File with a private key that decrypts it
-    #[arg(long, short, value_name = "FILE")]
-    identity: PathBuf,
+    /// ID of a scheduled backup or, with --identity, a file from `provisioner platform backup create` [default: the newest scheduled one]
+    backup: Option<PathBuf>,
+    /// File with a private key that decrypts that file
+    #[arg(
+        long,
+        short,
+        value_name = "FILE",
+        requires = "backup",
+        conflicts_with = "from"
+    )]
+    identity: Option<PathBuf>,
+    #[command(flatten)]
+    place: Place,
+}
+
+#[derive(Debug, Args)]
+struct Place {
+    /// Where this machine has mounted `backups.directory`, or has a copy of it
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
 }
 
 impl BackupFile {
-    pub(super) fn backup(&self) -> PlatformBackup {
-        PlatformBackup {
-            file: self.backup.clone(),
-            identity: self.identity.clone(),
+    pub(super) fn backup(&self, wanted: &Wanted) -> Result<PlatformBackup> {
+        match (self.backup.clone(), self.identity.clone()) {
+            (Some(file), Some(identity)) => return Ok(PlatformBackup::File { file, identity }),
+            (Some(file), None) => ensure!(
+                !file.is_file(),
+                "{} is a file: name its key with --identity",
+                file.display()
+            ),
+            _ => {}
         }
+        let repository = platform::offsite_repository(wanted, self.place.from.as_deref())?;
+        let mut snapshots = platform::snapshots(&repository, &CancelToken::default())?;
+        snapshots.retain(|it| {
+            self.backup
+                .as_ref()
+                .is_none_or(|id| id.as_os_str() == &*it.id)
+        });
+        let newest = snapshots
+            .pop()
+            .context("there is no such scheduled backup: see `provisioner platform backup list`")?;
+        Ok(PlatformBackup::Offsite(Box::new(repository), newest.id))
     }
 }
 
+fn rehearse(args: &PlatformArgs, backup: &BackupFile, scratch: &std::path::Path) -> Result<String> {
+    let (wanted, environment) = args.open(false)?;
+    let mut failures = 0;
+    let mut report = |part: &str, result: Result<String>| {
+        failures += usize::from(result.is_err());
+        let line = result.map_or_else(
+            |it| format!("FAILED    {part}: {it:#}"),
+            |it| format!("verified  {part}: {it}"),
+        );
+        // The exit status has the result too.
+        let _ = output::print(&(line + "\n"));
+    };
+    platform::rehearse(
+        &wanted,
+        &backup.backup(&wanted)?,
+        scratch,
+        &environment.cancel,
+        &mut report,
+    )?;
+    ensure!(
+        failures == 0,
+        "{failures} part(s) of the backup cannot be restored"
+    );
+    Ok("The backup can be restored. No host was contacted.\n".to_owned())
+}
+
+fn list(wanted: &Wanted, place: &Place, json: bool) -> Result<String> {
+    let repository = platform::offsite_repository(wanted, place.from.as_deref())?;
+    let snapshots = platform::snapshots(&repository, &CancelToken::default())?;
+    if json {
+        return Ok(serde_json::to_string_pretty(&snapshots)? + "\n");
+    }
+    Ok(table::table(
+        ["ID", "TIME"],
+        snapshots.into_iter().map(|it| [it.id, it.time]),
+    ))
+}
+
 impl BackupArgs {
-    /// Returns the line to print.
+    /// Returns the text to print.
     pub(super) fn run(&self, args: &PlatformArgs) -> Result<String> {
         let CreateArgs { recipients, output } = match &self.command {
             Some(Command::Verify(file)) => {
-                let taken = platform::verify_backup(&args.wanted()?, &file.backup())?;
-                return Ok(format!("verified: the platform as of {taken}"));
+                let wanted = args.wanted()?;
+                let taken = platform::verify_backup(&wanted, &file.backup(&wanted)?)?;
+                return Ok(format!("verified: the platform as of {taken}\n"));
+            }
+            Some(Command::Rehearse { backup, scratch }) => return rehearse(args, backup, scratch),
+            Some(Command::List { place, json }) => return list(&args.wanted()?, place, *json),
+            Some(Command::Scheduled) => {
+                return Ok(String::from_iter(
+                    scheduled::run()?.then_some("took an off-site backup\n"),
+                ));
+            }
+            Some(Command::Freeze) => return scheduled::freeze().map(|()| String::new()),
+            Some(Command::Taken { seconds }) => {
+                return platform::note_backup(*seconds).map(|()| String::new());
             }
             Some(Command::Create(create)) => create,
             None => self
@@ -79,7 +189,7 @@ impl BackupArgs {
         let recipients = Recipients::parse(&keys, &recipients.display().to_string())?;
         platform::back_up(&wanted, &recipients, output, &environment)?;
         Ok(format!(
-            "Wrote {}. A restore also needs {} and the files that it names.",
+            "Wrote {}. A restore also needs {} and the files that it names.\n",
             output.display(),
             args.file.display()
         ))

@@ -1,4 +1,4 @@
-//! Runs `provisioner fleet` and `provisioner pool` on the broker's host, from the operator's machine.
+//! Runs `provisioner fleet` and `provisioner pool` on the leading broker's host, from the operator's machine.
 
 use std::env;
 use std::io::{self, IsTerminal as _};
@@ -12,6 +12,7 @@ use daemon::output;
 
 use crate::backup::platform::PROVISIONER;
 use crate::cli::SpecArgs;
+use crate::cli::audit::OPERATOR;
 use crate::cli::scope::Scope;
 use crate::host::remote::attached;
 use crate::model::input::read_as;
@@ -55,12 +56,21 @@ pub(in crate::cli) fn forward_own_arguments() -> Result<u8> {
 /// Replaces this process by ssh.
 fn forward(hosts: &SpecArgs, arguments: &[String]) -> Result<u8> {
     let spec = read_as(&hosts.file, PlatformSpec::parse)?;
-    let host = platform::broker_host(&spec, &hosts.environment(Scope::Platform)?)?;
+    let environment = hosts.environment(Scope::Platform)?;
+    let host = platform::broker_host(&spec, &environment)?;
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     if has_terminal {
         output::complain(&format!("On {}:\n", host.name));
     }
-    let words = [&[PROVISIONER.to_owned()], arguments].concat();
+    let operator = format!(
+        "{OPERATOR}={}",
+        platform::audit::author(&environment.holder)
+    );
+    let words = [
+        &["env".to_owned(), operator, PROVISIONER.to_owned()],
+        arguments,
+    ]
+    .concat();
     Err(attached(&host, hosts.ssh_config.as_deref(), &words, has_terminal).exec())
         .context("cannot run ssh")
 }

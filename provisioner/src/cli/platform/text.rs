@@ -3,10 +3,13 @@
 use std::fmt::Write as _;
 
 use config::platform::PlatformSpec;
+use daemon::output::printable;
+use daemon::table::table;
 use serde_json::json;
 
+use crate::cli::fleet::text::infrastructure;
 use crate::cli::status::{hosts, of_operator, section};
-use crate::operations::platform::PlatformStatus;
+use crate::operations::platform::{AuditEntry, PlatformStatus};
 
 pub(super) fn status(status: &PlatformStatus) -> String {
     let mut text = hosts(&status.hosts);
@@ -25,13 +28,40 @@ pub(super) fn status(status: &PlatformStatus) -> String {
             it.clusters, it.need_attention
         )
     });
+    let details = Vec::from_iter(
+        infrastructure(&status.infrastructure)
+            .lines()
+            .map(str::to_owned),
+    );
     section(
         &mut text,
         "broker",
         &format!("on {}{}", status.broker, fleet.unwrap_or_default()),
-        &of_operator(&status.broker_problems),
+        &[details, of_operator(&status.broker_problems)].concat(),
     );
-    text
+    text + &warnings(status)
+}
+
+fn warnings(status: &PlatformStatus) -> String {
+    String::from_iter(status.warnings.iter().map(|it| format!("warning: {it}\n")))
+}
+
+pub(super) fn audit_log(entries: &[AuditEntry]) -> String {
+    let row = |it: &AuditEntry| {
+        let time = format!("{:.19}Z", it.timestamp);
+        [
+            &time,
+            &it.who,
+            &it.from,
+            &it.action,
+            it.result.as_deref().unwrap_or_default(),
+        ]
+        .map(printable)
+    };
+    table(
+        ["TIME", "WHO", "FROM", "ACTION", "RESULT"],
+        entries.iter().map(row),
+    )
 }
 
 /// The DNS records, and how to order.
@@ -43,7 +73,7 @@ pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String
     );
     let mut text =
         "\nDNS needs these records, or the same with the hosts' public addresses:\n".to_owned();
-    for host in &spec.edge.masters {
+    for host in &spec.routers {
         let _ = writeln!(
             text,
             "  *.{zone}. 60 IN {} {}",
@@ -57,8 +87,7 @@ pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String
         "\nTo order a cluster, with the password from `provisioner platform password {account}`:\n  \
          curl --user {account} -H 'X-Broker-API-Version: 2.17' -X PUT \\\n    \
          'https://broker.{zone}/v2/service_instances/demo?accepts_incomplete=true' \\\n    --json '{order}'\n\n\
-         The broker runs on {}. To see its clusters: provisioner platform fleet list",
-        status.broker
+         To see the clusters: provisioner platform fleet list"
     );
     text.extend(
         status
@@ -66,5 +95,5 @@ pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String
             .iter()
             .map(|it| format!("  warning: {}\n", it.what)),
     );
-    text
+    text + &warnings(status)
 }

@@ -34,17 +34,22 @@ fn no_fault_overwrites_a_running_broker_or_discards_the_snapshot_early() {
     )
     .unwrap();
     let changes = [
-        PlatformChange::Unpack(PlatformBackup { file, identity }),
+        PlatformChange::Unpack(PlatformBackup::File { file, identity }),
         PlatformChange::RestoreRegistry,
-        PlatformChange::RestoreBroker { is_old: true },
+        PlatformChange::RestoreBroker {
+            is_shared: true,
+            has_pool: true,
+        },
     ];
     let steps = changes.map(|change| step("m1", Action::Platform(change)));
     let hosts = Recording::of(&[], 1).scripted(|call, _| {
-        Some(if call.contains("Aside") {
-            Answer::Text(String::new())
-        } else {
-            ended(0, "")
-        })
+        Some(
+            if call.contains("Aside") || call.contains("PrepareRestore") {
+                Answer::Text(String::new())
+            } else {
+                ended(0, "")
+            },
+        )
     });
     for run in hosts.with_each_fault(|site| steps.iter().try_for_each(|step| step(site))) {
         run.assert_order(&[
@@ -52,6 +57,8 @@ fn no_fault_overwrites_a_running_broker_or_discards_the_snapshot_early() {
             "unpack",
             "registry copy",
             "SetBrokerStoreAside",
+            "del --prefix",
+            "migrate",
             "store restore",
             "store accept --yes",
             "m1: rm -rf",

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use agent::component::Shared;
-use agent::layout;
 use agent::protocol::{Answer, Request};
-use anyhow::{Context as _, Result, bail};
+use agent::{layout, sha256};
+use anyhow::{Context as _, Result};
 
 use super::{Site, held};
 use crate::model::pki::{Keyring, KeyringError};
@@ -16,7 +16,8 @@ use crate::model::plan::View;
 ///
 /// It is constructed only from what the hosts reported, so it generates keys only for a cluster that was seen to have none.
 pub(crate) struct KeyStore {
-    masters_have_keys: bool,
+    /// Those of the keys that count. Empty if no master has any.
+    sums: BTreeMap<Shared, String>,
     keyring: Mutex<Option<Arc<Keyring>>>,
 }
 
@@ -25,7 +26,7 @@ impl KeyStore {
     #[must_use]
     pub(crate) fn of(view: &View<'_>) -> Self {
         Self {
-            masters_have_keys: !view.known.shared.is_empty(),
+            sums: view.known.shared.clone(),
             keyring: Mutex::default(),
         }
     }
@@ -39,9 +40,9 @@ impl KeyStore {
         if let Some(keyring) = &*kept {
             return Ok(Arc::clone(keyring));
         }
-        let keyring = Arc::new(match self.masters_have_keys {
-            true => read(site)?,
-            false => Keyring::make(&site.spec.name)?,
+        let keyring = Arc::new(match self.sums.is_empty() {
+            true => Keyring::make(&site.spec.name)?,
+            false => read(site, &self.sums)?,
         });
         *kept = Some(Arc::clone(&keyring));
         Ok(keyring)
@@ -63,18 +64,31 @@ impl KeyStore {
     }
 }
 
-fn read(site: &Site<'_>) -> Result<Keyring> {
-    'masters: for master in site.masters() {
-        let mut parts: BTreeMap<Shared, String> = BTreeMap::new();
-        for shared in Shared::ALL {
-            let path = layout::shared(shared).to_owned();
-            match site.call(master, Request::Read(path)) {
-                Ok(Answer::Text(text)) => drop(parts.insert(shared, text)),
-                _ => continue 'masters,
-            }
+/// A master that has missed a rotation has other keys, which are used only if no master has those with these sums.
+fn read(site: &Site<'_>, sums: &BTreeMap<Shared, String>) -> Result<Keyring> {
+    let parts_on = |master: &str| {
+        let read =
+            |shared| match site.call(master, Request::Read(layout::shared(shared).to_owned())) {
+                Ok(Answer::Text(text)) => Some((shared, text)),
+                _ => None,
+            };
+        Shared::ALL
+            .into_iter()
+            .map(read)
+            .collect::<Option<BTreeMap<_, _>>>()
+    };
+    let mut chosen = None;
+    for (master, parts) in site.masters().filter_map(|it| Some((it, parts_on(it)?))) {
+        if parts
+            .iter()
+            .all(|(shared, text)| sums.get(shared) == Some(&sha256::of(text)))
+        {
+            chosen = Some((master, parts));
+            break;
         }
-        return Keyring::read(&parts)
-            .with_context(|| format!("the cluster's CAs and keys on {master} are invalid"));
+        chosen.get_or_insert((master, parts));
     }
-    bail!("cannot read the CAs and keys from the masters")
+    let (master, parts) = chosen.context("cannot read the CAs and keys from the masters")?;
+    Keyring::read(&parts)
+        .with_context(|| format!("the cluster's CAs and keys on {master} are invalid"))
 }

@@ -73,9 +73,7 @@ impl Keyring {
             texts.insert(Shared::AuthorityCertificate(authority), certificate.into());
             texts.insert(Shared::AuthorityKey(authority), key);
         }
-        // RS256 is what everybody has to understand who checks tokens (OpenID Connect Discovery 1.0, section 3): service
-        // accounts are known outside of the cluster, too.
-        let accounts = KeyPair::generate_for(&PKCS_RSA_SHA256).map_err(failed)?;
+        let accounts = new_service_account_key().map_err(failed)?;
         texts.insert(Shared::ServiceAccountKey, accounts.serialize_pem().into());
         texts.insert(
             Shared::ServiceAccountPublic,
@@ -136,7 +134,9 @@ impl Keyring {
             }
         }
         if let Some((key, public)) = accounts
-            && !is_public_half(key, public)
+            && !certificates::pem::text_blocks(public)
+                .iter()
+                .any(|it| is_public_half(key, it))
         {
             faults.push(format!(
                 "{} is not the public key of {}",
@@ -205,7 +205,12 @@ impl Keyring {
             names: &wanted.names,
             usages: &Vec::from_iter(usages.into_iter().flatten()),
         };
-        let issued = self.authorities[&wanted.authority].issue(&subject, now);
+        let signer = &self.authorities[&wanted.authority];
+        let issued = if wanted.is_long_lived {
+            signer.issue_long_lived(&subject, now)
+        } else {
+            signer.issue(&subject, now)
+        };
         issued.map_err(|error| KeyringError::Make {
             what: wanted.stem.clone(),
             error,
@@ -229,7 +234,13 @@ pub(super) fn new_authority(
     })
 }
 
-fn is_public_half(key: &str, public: &str) -> bool {
+/// RS256 is what every verifier of tokens supports (OpenID Connect Discovery 1.0, section 3), also outside the cluster.
+pub(super) fn new_service_account_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_RSA_SHA256)
+}
+
+/// Of the first key in each text.
+pub(super) fn is_public_half(key: &str, public: &str) -> bool {
     let (Ok(key), Ok(public)) = (
         KeyPair::from_pem(key),
         SubjectPublicKeyInfo::from_pem(public),

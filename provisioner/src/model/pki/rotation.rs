@@ -1,4 +1,4 @@
-//! New authorities, and a new key for secrets, while everything goes on.
+//! New authorities, and new keys for secrets and for service accounts, while everything goes on.
 //!
 //! ```text
 //! [old] --Trust--> [old, new] --Use--> [new, old] --Forget--> [new]
@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use agent::component::{Authority, Shared};
+use agent::sha256;
 use certificates::issue::Pair;
 use certificates::pem;
 use time::OffsetDateTime;
@@ -17,7 +18,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
 use super::encryption::{self, Key};
-use super::keyring::{Keyring, KeyringError, new_authority};
+use super::keyring::{
+    Keyring, KeyringError, is_public_half, new_authority, new_service_account_key,
+};
 
 /// A step from the old to the new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +127,54 @@ pub(crate) fn encryption(keyring: &Keyring, step: Step) -> Result<Keyring, Keyri
     keyring.with([(Shared::Encryption, encryption::configuration(&keys))].into())
 }
 
+/// Starts the line of the public keys' file that has the SHA-256 of the cluster's first service account key.
+const FIRST_KEY: &str = "# first key: ";
+
+/// The SHA-256 of the first service account key, if the file of the public keys says that it was replaced.
+pub(crate) fn first_service_account_key(public_keys: &str) -> Option<&str> {
+    public_keys.lines().next()?.strip_prefix(FIRST_KEY)
+}
+
+/// The keyring after a step towards a new key that signs service account tokens. Public keys are listed oldest first.
+///
+/// # Errors
+/// If a key cannot be made.
+pub(crate) fn service_accounts(keyring: &Keyring, step: Step) -> Result<Keyring, KeyringError> {
+    let [private, public] =
+        [Shared::ServiceAccountKey, Shared::ServiceAccountPublic].map(|it| keyring.text(it));
+    let first =
+        first_service_account_key(public).map_or_else(|| sha256::of(private), str::to_owned);
+    let block = |it: &str| format!("{}\n", it[it.find("-----BEGIN").unwrap_or(0)..].trim_end());
+    let mut publics = Vec::from_iter(pem::text_blocks(public).into_iter().map(block));
+    let keys = Vec::from_iter(
+        pem::text_blocks(private)
+            .into_iter()
+            .map(|it| Zeroizing::new(block(it))),
+    );
+    let is_newest_first = keys
+        .first()
+        .zip(publics.last())
+        .is_some_and(|(key, it)| is_public_half(key, it));
+    let keys = after(step, keys, is_newest_first, || {
+        let key = new_service_account_key().map_err(|error| KeyringError::Make {
+            what: "a key for service accounts".to_owned(),
+            error,
+        })?;
+        publics.push(key.public_key_pem());
+        Ok(Zeroizing::new(key.serialize_pem()))
+    })?;
+    publics.retain(|public| keys.iter().any(|key| is_public_half(key, public)));
+    let private = Zeroizing::new(keys.iter().map(|it| it.as_str()).collect());
+    let public = format!("{FIRST_KEY}{first}\n{}", publics.concat());
+    keyring.with(
+        [
+            (Shared::ServiceAccountKey, private),
+            (Shared::ServiceAccountPublic, public.into()),
+        ]
+        .into(),
+    )
+}
+
 /// Names of the keys that decrypt secrets. The first one encrypts them.
 ///
 /// # Errors
@@ -166,6 +217,7 @@ mod tests {
             names: vec!["10.0.7.11".to_owned()],
             server: true,
             client: true,
+            is_long_lived: false,
             owner: None,
         };
         let began = OffsetDateTime::now_utc() - Duration::days(900);
@@ -205,5 +257,31 @@ mod tests {
             refused.to_string().contains("rotate its key manually"),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn a_service_account_key_signs_only_while_it_is_trusted_and_the_first_is_remembered() {
+        let mut keyring = Keyring::make("acme-7").unwrap();
+        let first = keyring.text(Shared::ServiceAccountKey).to_owned();
+        let verifies = |keyring: &Keyring, key: &str| {
+            let publics = pem::text_blocks(keyring.text(Shared::ServiceAccountPublic));
+            publics.iter().any(|it| is_public_half(key, it))
+        };
+        for step in [STEPS, STEPS].concat() {
+            let next = service_accounts(&keyring, step).unwrap();
+            assert_eq!(next.sums(), service_accounts(&next, step).unwrap().sums());
+            assert!(
+                verifies(&keyring, next.text(Shared::ServiceAccountKey)),
+                "{step:?}"
+            );
+            assert!(
+                verifies(&next, keyring.text(Shared::ServiceAccountKey)),
+                "{step:?}"
+            );
+            keyring = next;
+        }
+        assert!(!verifies(&keyring, &first));
+        let public = keyring.text(Shared::ServiceAccountPublic);
+        assert_eq!(first_service_account_key(public), Some(&*sha256::of(first)));
     }
 }

@@ -27,6 +27,7 @@ fn apiserver() -> Certificate {
         .to_vec(),
         server: true,
         client: true,
+        is_long_lived: false,
         owner: None,
     }
 }

@@ -1,10 +1,13 @@
 //! What a step does, as data. The phase that plans an action also runs it.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use agent::component::Component;
+use agent::edge::Login;
 use config::cluster::{Host, IngressController};
+use config::platform::OffsiteBackups;
 use config::roles::Role;
 
 use super::Change;
@@ -70,19 +73,55 @@ pub(crate) enum PlatformChange {
     Bundle(PathBuf, String),
     /// It gets the platform's data from a backup.
     Unpack(PlatformBackup),
-    /// It gets the data from this host, without these bundles.
-    Fetch(String, Vec<String>),
+    /// It gets this bundle or file, which clusters may still use, from this host.
+    Copy {
+        /// The host that has it.
+        from: String,
+        /// Its path on both.
+        path: String,
+    },
+    /// It gets this text as the broker's `known_hosts`.
+    KnownHosts(String),
+    /// etcd gets the routers' user.
+    AddRouterUser,
+    /// The broker's records and the pool's leases move from their files to etcd.
+    MigrateBroker {
+        /// Whether the provider is the pool.
+        has_pool: bool,
+    },
+    /// It waits until the broker on one of these hosts has all backups.
+    AwaitReplica(Vec<String>),
+    /// These keys are added to the pool's hosts, and those removed.
+    AuthorizedKeys {
+        /// The hosts, by name.
+        logins: BTreeMap<String, Login>,
+        /// A public key.
+        add: String,
+        /// Public keys.
+        remove: Vec<String>,
+    },
+    /// The pool's hosts say which cluster they belong to, and those that are not free are quarantined.
+    AskHosts(BTreeMap<String, Login>),
     /// The route registry's store is filled from that data.
     RestoreRegistry,
     /// The broker's store is filled from that data.
     RestoreBroker {
-        /// Whether the data may be outdated.
-        is_old: bool,
+        /// Whether the store is etcd.
+        is_shared: bool,
+        /// Whether the provider is the pool.
+        has_pool: bool,
     },
     /// The embedded store is copied to etcd.
     MigrateRegistry,
-    /// The broker gets SSH access to this pool host.
-    Enrol(Host),
+    /// Brokers get SSH access to a host of the pool.
+    Enrol {
+        /// That host.
+        target: Host,
+        /// The brokers' hosts.
+        brokers: Vec<String>,
+        /// Their public key.
+        key: String,
+    },
     /// The broker revokes this account's service bindings.
     Unbind(String),
     /// The clusters get the current list of routers.
@@ -96,11 +135,27 @@ pub(crate) enum PlatformChange {
 
 /// A backup of the platform.
 #[derive(Clone, Debug)]
-pub struct PlatformBackup {
-    /// The encrypted file.
-    pub file: PathBuf,
-    /// The file with a key that decrypts it.
-    pub identity: PathBuf,
+pub enum PlatformBackup {
+    /// From `platform backup create`.
+    File {
+        /// The encrypted file.
+        file: PathBuf,
+        /// The file with a key that decrypts it.
+        identity: PathBuf,
+    },
+    /// A scheduled one, by its ID.
+    Offsite(Box<OffsiteRepository>, String),
+}
+
+/// Where the scheduled backups of a platform are.
+#[derive(Clone, Debug)]
+pub struct OffsiteRepository {
+    /// The `backups` section, with the paths of this machine.
+    pub config: OffsiteBackups,
+    /// The platform's zone.
+    pub zone: String,
+    /// The bundle with restic. `None` on a host, which has it installed.
+    pub bundle: Option<PathBuf>,
 }
 
 /// What happens to a host's tunnel.

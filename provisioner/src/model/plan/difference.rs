@@ -87,7 +87,8 @@ pub(crate) fn of(component: &Component, facts: &Facts, known: &Known) -> Option<
         let due = pki::due(fact, certificate, if is_capped { 0 } else { known.now })
             .or_else(|| replaced(certificate.authority, facts, known))
             .or_else(|| {
-                let is_early = fact.is_some_and(|it| known.renews_early(it.not_after));
+                let is_early = fact.is_some_and(|it| known.renews_early(it.not_after))
+                    || certificate.is_long_lived && known.renew_before.is_some();
                 // The component restarts anyway.
                 (is_early || !change.replaced.is_empty()).then(|| "is renewed early".to_owned())
             });

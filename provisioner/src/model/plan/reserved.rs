@@ -24,7 +24,9 @@ pub(crate) fn size(view: &View<'_>, seen: &Seen<'_>) -> Option<Size> {
 
 /// Why a worker reserves nothing, and what to do about it.
 pub(crate) fn warning(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
-    let reason = decide(view, seen).err().filter(|_| seen.role.is_worker())?;
+    let reason = decide(view, seen)
+        .err()
+        .filter(|_| view.runs_pods(seen.role))?;
     Some(format!(
         "it reserves no CPU or memory for its own units: {reason}"
     ))

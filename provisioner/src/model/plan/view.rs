@@ -11,6 +11,7 @@ use agent::isolation::Isolation;
 use agent::layout;
 use agent::storage::volume::Inventory;
 use config::cluster::{ClusterSpec, Host};
+use config::roles::Role;
 use serde_json::Value;
 
 use super::action::PlatformBackup;
@@ -96,6 +97,10 @@ pub(crate) struct Extras {
     pub unbind: Vec<String>,
     /// Clean hosts of the pool that were enrolled, but reject the broker.
     pub reinstalled: Vec<String>,
+    /// The host whose broker runs the tasks.
+    pub leader: Option<String>,
+    /// The hosts that this run leaves out.
+    pub without: BTreeSet<String>,
     /// What the file changes, and what speaks against that.
     pub changes: Vec<super::FieldChange>,
     pub problems: Vec<crate::model::problem::Problem>,
@@ -206,6 +211,11 @@ impl<'a> View<'a> {
     /// Workers.
     pub(crate) fn workers(&self) -> impl Iterator<Item = &Seen<'a>> {
         self.hosts.iter().filter(|seen| seen.role.is_worker())
+    }
+
+    /// Whether a host of this role runs pods. A platform's workers have only a router.
+    pub(crate) fn runs_pods(&self, role: Role) -> bool {
+        role.is_worker() && self.platform.is_none()
     }
 
     /// What the etcd member on a host reports.
@@ -327,7 +337,7 @@ fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
 }
 
 /// Hashes of the key material that masters share, if this one has all of it.
-fn complete_keys(facts: &Facts) -> Option<BTreeMap<Shared, String>> {
+pub(crate) fn complete_keys(facts: &Facts) -> Option<BTreeMap<Shared, String>> {
     Shared::ALL
         .iter()
         .map(|shared| match facts.files.get(layout::shared(*shared)) {

@@ -66,6 +66,7 @@ pub(super) fn component() -> Component {
             server: true,
             // The API server would accept a client certificate from this CA as a user.
             client: false,
+            is_long_lived: false,
             owner: None,
         }],
         commands: vec![vec!["sh".to_owned(), SCRIPT.to_owned()]],

@@ -1,6 +1,7 @@
-//! From `platform.yaml` to the components of each edge host. Pure.
+//! From `platform.yaml` to the components of each host. Pure.
 
 pub(crate) mod broker;
+pub(crate) mod offsite;
 mod record;
 mod router;
 
@@ -8,21 +9,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use agent::component::{Authority, Certificate, Component, File, Trace};
+use agent::component::{Authority, Certificate, Component, File, Shared, Trace};
 use agent::layout;
 use config::cluster::Host;
 use config::net::IpRange;
 use config::platform::{FILES, PlatformSpec};
+use config::ports::ETCD_CLIENT;
 use serde_json::{Value, json};
 
-pub(crate) use self::record::{Edit, Fields, Record, Store};
-pub(crate) use self::router::etcd_config;
-use super::{Context, client, empty, etcd, item, live, nodeguard, server, text, unit_file};
+pub(crate) use self::record::{Edit, Fields, Record, Rotation, SshKey, Store};
+pub(crate) use self::router::{REGISTRY_ETCD_USER, etcd_config};
+use super::{
+    Context, at, authority, client, empty, etcd, item, live, nodeguard, server, shared, text,
+    unit_file,
+};
 
 pub(crate) const ROUTER_UNIT: &str = "gatehouse-router.service";
 pub(crate) const BROKER_UNIT: &str = "gatehouse-broker.service";
 pub(crate) const REGISTRY_PORT: u16 = 8444;
 pub(crate) const BROKER_PORT: u16 = 8445;
+pub(crate) const REPLICATION_PORT: u16 = 8446;
 pub(crate) const ROUTER_ADMIN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9180);
 pub(crate) const BROKER_ADMIN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9445);
 /// The broker's bundles, each in a directory that is named after its content.
@@ -46,8 +52,8 @@ const ANY: [&str; 2] = ["0.0.0.0/0", "::/0"];
 /// The most sources in one `expose` entry of a node guard.
 const MAX_SOURCES: usize = 64;
 
-const ROUTER_USER: &str = "gatehouse";
-const BROKER_USER: &str = "gatehouse-broker";
+pub(crate) const ROUTER_USER: &str = "gatehouse";
+pub(crate) const BROKER_USER: &str = "gatehouse-broker";
 const ROUTES: &str = "/etc/gatehouse/routes.d";
 const RENEWAL_TIMER: &str = "gatehouse-renew.timer";
 
@@ -55,6 +61,7 @@ const RENEWAL_TIMER: &str = "gatehouse-renew.timer";
 const REGISTRY_TLS: &str = "/etc/gatehouse/pki/registry";
 const STORE_TLS: &str = "/etc/gatehouse/pki/store";
 const BROKER_TLS: &str = "/etc/gatehouse/pki/broker";
+const BROKER_STORE_TLS: &str = "/etc/gatehouse/pki/broker-store";
 
 /// What edge hosts are rendered from.
 #[derive(Clone)]
@@ -63,7 +70,7 @@ pub struct Platform {
     /// How far the hosts have come.
     pub(crate) record: Record,
     pub(crate) has_etcd: bool,
-    /// The host that should run the broker.
+    /// The host of the only broker, or of one among several.
     pub(crate) broker: Host,
     /// The routers that the clusters should admit, by name.
     pub(crate) routers: BTreeMap<String, IpAddr>,
@@ -76,13 +83,17 @@ pub(crate) struct Source {
     pub(crate) files: BTreeMap<String, String>,
     /// The directory of each release's bundle on the broker's host.
     pub(crate) bundles: Vec<String>,
+    /// That of the bundle which the hosts run.
+    pub(crate) own_bundle: String,
     /// The paths of the files in each of those directories.
     pub(crate) bundle_files: BTreeMap<String, Vec<String>>,
     pub(crate) router_ca: String,
-    /// Whether the last release's broker has the setting `generation`.
+    /// Whether that bundle's broker has the setting `generation`.
     pub(crate) has_generation: bool,
     /// Whether it has `fleet unbind`.
     pub(crate) has_unbind: bool,
+    /// Whether it can run on several hosts, take off-site backups, and use a retired backup key.
+    pub(crate) has_replication: bool,
 }
 
 /// Never its secrets.
@@ -96,21 +107,59 @@ impl Platform {
     /// In the order in which they start.
     pub(super) fn components(&self, context: &Context<'_>) -> Vec<Component> {
         let host = context.host;
-        let mut all = vec![self.record.component(), nodeguard::component(context)];
-        all.extend(self.has_etcd.then(|| etcd::component(context)));
-        all.extend([self.tools(), renewal(host), router::component(self, host)]);
-        if host.name == self.broker.name {
-            all.extend(self.has_etcd.then(broker::fence));
-            all.push(broker::component(self));
+        let (is_master, has_router) = (context.role.is_master(), self.has_router(host));
+        let mut all = Vec::from_iter(is_master.then(|| self.record.component()));
+        all.push(nodeguard::component(context));
+        all.extend((is_master && self.has_etcd).then(|| etcd::component(context)));
+        all.push(self.tools(is_master));
+        all.push(match is_master {
+            true => renewal(host, self.source.has_replication),
+            false => long_lived_certificates(host),
+        });
+        all.extend(has_router.then(|| router::component(self, host)));
+        if self.brokers().any(|it| it.name == host.name) {
+            all.extend((self.has_etcd && !self.has_shared_broker()).then(broker::fence));
+            all.extend([broker::ssh_key(self), broker::component(self, host)]);
+            all.extend(
+                self.source
+                    .has_replication
+                    .then(|| offsite::component(self)),
+            );
         }
-        all.push(router::broker_route(self));
+        all.extend(has_router.then(|| router::broker_route(self)));
         all
+    }
+
+    /// Whether every master runs a broker. With one host or an older release, only one does.
+    pub(crate) fn has_shared_broker(&self) -> bool {
+        self.has_etcd && self.source.has_replication
+    }
+
+    /// The hosts that should run a broker.
+    pub(crate) fn brokers(&self) -> impl Iterator<Item = &Host> {
+        let masters = self.source.spec.edge.masters.iter();
+        masters.filter(|it| self.has_shared_broker() || it.name == self.broker.name)
+    }
+
+    pub(crate) fn has_router(&self, host: &Host) -> bool {
+        self.source
+            .spec
+            .routers
+            .iter()
+            .any(|it| it.name == host.name)
+    }
+
+    fn is_present(&self, name: &str) -> bool {
+        !self.record.absent.contains(name)
     }
 
     /// The node guard's `expose` entries for the router.
     ///
     /// Clients reach a new router only after the clusters admit it, unless no other router could serve them.
     pub(super) fn exposed(&self, host: &Host) -> Vec<Value> {
+        if !self.has_router(host) {
+            return Vec::new();
+        }
         let admitted = &self.record.routers;
         let is_open =
             admitted.contains(&host.address) || admitted.is_disjoint(&self.router_addresses());
@@ -143,7 +192,7 @@ impl Platform {
             .flat_map(|it| &it.value.hosts)
             .map(|it| it.address);
         let mut hosts = self.router_addresses();
-        hosts.extend(pool);
+        hosts.extend(pool.chain(spec.edge.masters.iter().map(|it| it.address)));
         hosts.retain(|host| !sources.iter().any(|it| it.contains(*host)));
         sources.extend(hosts.into_iter().map(IpRange::single));
         Some(sources)
@@ -154,7 +203,7 @@ impl Platform {
     }
 
     /// The users, and what root needs for `router registry` and `provisioner fleet`.
-    fn tools(&self) -> Component {
+    fn tools(&self, is_master: bool) -> Component {
         const USERS: &str = "/etc/sysusers.d/gatehouse-platform.conf";
         let users = [
             include_str!("../../../../router/systemd/gatehouse.sysusers.conf"),
@@ -164,20 +213,21 @@ impl Platform {
             path: format!("/usr/local/bin/{name}"),
             ..item(name)
         };
-        let state = ["router", "broker", "pool", "backups", "snapshot"]
+        let state = ["router", "broker", "pool", "backups", "snapshot", "offsite"]
             .map(|it| format!("{}/{it}", layout::STATE));
+        let mut files = vec![
+            link("router"),
+            link("provisioner"),
+            text(USERS, users.concat()),
+            text(STORE_CONFIG, router::store_config(self)),
+            text(ROUTER_CA, &self.source.router_ca),
+        ];
+        files.extend(is_master.then(|| File {
+            mode: 0o600,
+            ..text(OPERATOR_TOKEN, &self.record.operator_token)
+        }));
         Component {
-            files: vec![
-                link("router"),
-                link("provisioner"),
-                text(USERS, users.concat()),
-                text(STORE_CONFIG, router::store_config(self)),
-                text(ROUTER_CA, &self.source.router_ca),
-                File {
-                    mode: 0o600,
-                    ..text(OPERATOR_TOKEN, &self.record.operator_token)
-                },
-            ],
+            files,
             commands: vec![
                 words(&format!("systemd-sysusers {USERS}")),
                 words(&format!("install -d {ROUTES}")),
@@ -191,7 +241,7 @@ impl Platform {
         }
     }
 
-    /// The operator's files for the router or the broker. Any of them may be a hook or a key.
+    /// The operator's files for the router, the broker or the backups. Any of them may be a hook or a key.
     fn uploads(&self, directory: &str, owner: &'static str) -> impl Iterator<Item = File> {
         let prefix = format!("{FILES}/{directory}/");
         let files = self
@@ -206,21 +256,63 @@ impl Platform {
     }
 }
 
-/// Every certificate that an edge host may have.
+/// Every certificate that a master may have.
 pub(crate) fn certificates(host: &Host) -> Vec<Certificate> {
-    [etcd::certificates(host), renewal(host).certificates].concat()
+    [etcd::certificates(host), renewal(host, true).certificates].concat()
 }
 
-/// Routers, brokers and etcd load new certificates without a restart.
-fn renewal(host: &Host) -> Component {
-    let owned = |certificate, owner| Certificate {
+fn owned(certificate: Certificate, owner: &'static str) -> Certificate {
+    Certificate {
         owner: Some(owner),
         ..certificate
-    };
-    let serving = |stem| Certificate {
+    }
+}
+
+fn serving(stem: &str, host: &Host) -> Certificate {
+    Certificate {
         client: false,
         ..server(client(stem, Authority::Cluster, &host.name, None), host)
+    }
+}
+
+fn router_certificates(host: &Host, etcd_user: &str) -> [Certificate; 2] {
+    let store = client(STORE_TLS, Authority::Etcd, etcd_user, None);
+    [serving(REGISTRY_TLS, host), store].map(|it| owned(it, ROUTER_USER))
+}
+
+/// The certificates of the two CAs that the platform uses.
+fn trusted_cas() -> [File; 2] {
+    [Authority::Cluster, Authority::Etcd].map(|it| shared(Shared::AuthorityCertificate(it)))
+}
+
+/// Those of a host that has only a router, and so no CA's key.
+fn long_lived_certificates(host: &Host) -> Component {
+    let certificates = router_certificates(host, REGISTRY_ETCD_USER).map(|it| Certificate {
+        is_long_lived: true,
+        ..it
+    });
+    Component {
+        files: trusted_cas().into(),
+        certificates: certificates.into(),
+        ..empty("certificates")
+    }
+}
+
+/// Routers, brokers and etcd load new certificates without a restart. Without replication, the routers compact etcd as root.
+fn renewal(host: &Host, has_replication: bool) -> Component {
+    let etcd_user = if has_replication {
+        REGISTRY_ETCD_USER
+    } else {
+        "root"
     };
+    let mut certificates = Vec::from(router_certificates(host, etcd_user));
+    certificates.push(owned(serving(BROKER_TLS, host), BROKER_USER));
+    if has_replication {
+        certificates.push(owned(
+            client(BROKER_STORE_TLS, Authority::Etcd, "root", None),
+            BROKER_USER,
+        ));
+    }
     let service = format!(
         "[Unit]\nDescription=Renew the Gatehouse platform's certificates\n\n\
          [Service]\nType=oneshot\nExecStart=/usr/local/bin/provisioner platform renew {} {}\n",
@@ -232,17 +324,29 @@ fn renewal(host: &Host) -> Component {
             unit_file("gatehouse-renew.service", service),
             unit_file(RENEWAL_TIMER, timer.to_owned()),
         ],
-        certificates: vec![
-            owned(serving(REGISTRY_TLS), ROUTER_USER),
-            owned(
-                client(STORE_TLS, Authority::Etcd, "root", None),
-                ROUTER_USER,
-            ),
-            owned(serving(BROKER_TLS), BROKER_USER),
-        ],
+        certificates,
         unit: Some(RENEWAL_TIMER),
         ..empty("certificates")
     }
+}
+
+/// The client URLs of etcd's members.
+fn etcd_endpoints(platform: &Platform) -> Vec<String> {
+    let masters = platform.source.spec.edge.masters.iter();
+    let mut endpoints =
+        Vec::from_iter(masters.map(|it| format!("https://{}", at(it.address, ETCD_CLIENT))));
+    endpoints.sort();
+    endpoints
+}
+
+/// The value of `store`, with the certificate of this stem.
+fn etcd_store(endpoints: &[String], stem: &str) -> Value {
+    json!({"etcd": {
+        "endpoints": endpoints,
+        "ca": authority(Authority::Etcd),
+        "certificate": format!("{stem}.crt"),
+        "key": format!("{stem}.key"),
+    }})
 }
 
 fn secret(path: impl Into<String>, text: impl Into<String>, owner: &'static str) -> File {

@@ -8,6 +8,8 @@ use agent::{layout, sha256};
 use config::cluster::ClusterSpec;
 use serde::Serialize;
 
+use crate::model::pki::rotation::first_service_account_key;
+
 const PROOF_PREFIX: &str = "gatehouse-cluster=";
 
 /// An entry of `domains`.
@@ -31,16 +33,16 @@ pub(crate) enum Holder {
     Other,
 }
 
-/// The value of a cluster's TXT records; `None` before it has keys. A restored cluster has the same ServiceAccount key, and a new
+/// The value of a cluster's TXT records; `None` before it has keys. A restored cluster has had the same first ServiceAccount key, and a new
 /// cluster of the same name does not.
 pub(crate) fn proof(spec: &ClusterSpec, facts: &BTreeMap<String, Facts>) -> Option<String> {
     let key = spec.masters.iter().find_map(|it| {
-        match facts
-            .get(&it.name)?
-            .files
-            .get(layout::shared(Shared::ServiceAccountKey))?
-        {
-            FileFact::File { sha256, .. } => Some(sha256),
+        let facts = facts.get(&it.name)?;
+        let public = facts.answer(layout::shared(Shared::ServiceAccountPublic));
+        match facts.files.get(layout::shared(Shared::ServiceAccountKey))? {
+            FileFact::File { sha256, .. } => {
+                public.and_then(first_service_account_key).or(Some(sha256))
+            }
             _ => None,
         }
     })?;

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 
-use super::usage;
-use crate::backup::platform as archive;
+use super::{audit, usage};
+use crate::backup::platform::{self as archive, Header};
 use crate::host::site::Site;
 use crate::model::plan::action::{PlatformBackup, PlatformChange};
 use crate::model::plan::view::Extras;
@@ -15,7 +15,9 @@ use crate::model::plan::{Action, Plan, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::render::platform::{Record, Source};
 use crate::operations::backup::KeyPair;
+use crate::phases::platform::report;
 use crate::planning::survey::platform::review::{Review, Usage};
+use crate::planning::survey::platform::secrets::{self, Secret};
 use crate::planning::survey::platform::{edits, state};
 
 /// The options of `plan` and `apply` that only the platform has.
@@ -25,12 +27,20 @@ pub struct Options {
     pub skip: Vec<String>,
     /// Accounts that get a new password.
     pub new_passwords: Vec<String>,
-    /// Whether their service bindings are revoked.
+    /// Secrets that are replaced.
+    pub rotate: BTreeSet<Secret>,
+    /// Whether the clusters need another list of CAs.
+    pub(crate) changes_trust: bool,
+    /// Hosts that are down, and are left as they are.
+    pub without: BTreeSet<String>,
+    /// Whether those accounts' service bindings are revoked.
     pub revoke_bindings: bool,
     /// Whether the file may undo a change from another machine.
     pub revert: bool,
     /// Whether a round has run, and has enrolled the reinstalled hosts.
     pub(crate) has_run: bool,
+    /// Whether the audit log has this run.
+    pub(crate) is_logged: bool,
     /// Where lost data comes from.
     pub backup: Option<PlatformBackup>,
 }
@@ -41,8 +51,13 @@ impl Options {
         let Some(source) = view.platform.as_ref().map(|it| it.source.clone()) else {
             return Ok(());
         };
-        let header = self.backup.as_ref().map(archive::verify).transpose()?;
+        let header = self
+            .backup
+            .as_ref()
+            .map(|it| archive::verify(it, &site.environment.cancel))
+            .transpose()?;
         let mut record = state::starting_record(view, &source, header.as_ref())?;
+        self.check(view, &source, &record)?;
         for name in &self.new_passwords {
             ensure!(
                 record.passwords.contains_key(name),
@@ -51,7 +66,7 @@ impl Options {
         }
         ensure!(
             !self.revoke_bindings || source.has_unbind,
-            "the last release's broker is too old for --revoke-bindings: add a release with a new bundle"
+            "the platform's bundle is too old for --revoke-bindings: set `bundle` to a new one"
         );
         if let Some(header) = &header {
             if record.routers.is_empty() {
@@ -62,41 +77,125 @@ impl Options {
                 header.taken
             ));
         }
+        let first = state::platform(view, &source, record.clone()).broker.name;
         let broker = view
             .hosts
             .iter()
-            .find(|it| Some(&it.host.name) == record.broker.as_ref());
+            .find(|it| it.host.name == first && record.has_broker());
         let usage = broker.and_then(|it| usage::ask(site, &it.host.name));
         let mut extras = self.review(&source, &record, usage.as_ref(), &site.environment.holder);
         if let Some((broker, usage)) = broker.zip(usage.as_ref()).filter(|_| !self.has_run) {
-            extras.reinstalled = usage::reinstalled(site, broker, &source, usage)?;
+            extras.reinstalled = usage::reinstalled(site, view, &broker.host.name, &source, usage)?;
         }
+        let fleet = broker
+            .filter(|_| record.has_shared_broker)
+            .and_then(|it| report(site, &it.host.name).ok());
         let used = usage
             .as_ref()
             .map(|it| BTreeSet::from_iter(it.clusters.iter().map(|it| it.account.as_str())));
-        record.change(|it| {
-            if !self.new_passwords.is_empty() {
-                it.passwords
-                    .retain(|name, _| !self.new_passwords.contains(name));
-                it.locked_password.clear();
-            }
-            state::complete_secrets(it, &source.spec, used.as_ref(), || {
-                KeyPair::generate().identity.to_string()
-            });
-        });
+        let mut changed = record.clone();
+        self.change_secrets(&mut changed, view, header.as_ref())?;
+        secrets::complete_secrets(&mut changed, &source.spec, used.as_ref(), backup_key);
+        changed.absent.extend(self.without.iter().cloned());
+        record.change(|it| *it = changed);
+        // They may have old secrets when they return.
+        view.peers.retain(|it| !self.without.contains(&it.name));
+        let accounts = match self.rotate.contains(&Secret::Passwords) {
+            true => record.passwords.keys().cloned().collect(),
+            false => self.new_passwords.clone(),
+        };
         view.platform = Some(state::platform(view, &source, record));
         view.extras = Extras {
             backup: self.backup.clone(),
             keys: header.map(|it| it.keys).unwrap_or_default(),
             skip: self.skip.clone(),
             unbind: if self.revoke_bindings {
-                self.new_passwords.clone()
+                accounts
             } else {
                 Vec::new()
             },
+            leader: fleet.and_then(|it| Some(it.infrastructure.leader()?.to_owned())),
+            without: self.without.clone(),
             ..extras
         };
         Ok(())
+    }
+
+    fn check(&self, view: &View<'_>, source: &Source, record: &Record) -> Result<()> {
+        if !self.rotate.is_empty() {
+            ensure!(record.has_broker(), super::NOT_INSTALLED);
+            ensure!(
+                source.has_replication,
+                "the platform's bundle is too old for `rotate`: set `bundle` to a new one"
+            );
+        }
+        if !self.without.is_empty() {
+            ensure!(
+                record.has_shared_broker && record.broker.is_none() && self.backup.is_none(),
+                "--without needs a platform whose brokers already share etcd: bring the host back"
+            );
+            ensure!(
+                2 * view.masters().count() > view.spec.masters.len(),
+                "without these hosts etcd has no quorum: bring one back, or restore a backup on new hosts"
+            );
+            let is_left = |it: &config::cluster::Host| !self.without.contains(&it.name);
+            ensure!(
+                source.spec.routers.iter().any(is_left),
+                "--without leaves no router: bring one back, or add an edge host"
+            );
+        }
+        Ok(())
+    }
+
+    fn change_secrets(
+        &self,
+        record: &mut Record,
+        view: &View<'_>,
+        backup: Option<&Header>,
+    ) -> Result<()> {
+        if record.ssh_key.is_none() {
+            let old =
+                secrets::installed_ssh_key(view, record).or_else(|| backup?.record.ssh_key.clone());
+            record.ssh_key = Some(old.map_or_else(secrets::new_ssh_key, Ok)?);
+        }
+        if !self.new_passwords.is_empty() {
+            record
+                .passwords
+                .retain(|name, _| !self.new_passwords.contains(name));
+            record.locked_password.clear();
+        }
+        record.rotation.ca_serial += u32::from(self.changes_trust);
+        self.rotate
+            .iter()
+            .try_for_each(|it| secrets::replace(record, *it, backup_key))
+    }
+
+    /// Logs the first plan that is approved.
+    pub(crate) fn announce(&mut self, site: &Site<'_>, view: &View<'_>, plan: &Plan) {
+        if view.platform.is_none() || std::mem::replace(&mut self.is_logged, true) {
+            return;
+        }
+        let name =
+            |it: &Secret| clap::ValueEnum::to_possible_value(it).map(|it| it.get_name().to_owned());
+        let mut words = vec![match (&self.backup, self.rotate.is_empty()) {
+            (Some(_), _) => "platform restore".to_owned(),
+            (None, true) => "platform apply".to_owned(),
+            (None, false) => format!(
+                "platform rotate {}",
+                Vec::from_iter(self.rotate.iter().filter_map(name)).join(" ")
+            ),
+        }];
+        words.extend(
+            self.new_passwords
+                .iter()
+                .map(|it| format!("--new-password {it}")),
+        );
+        words.extend(self.revoke_bindings.then(|| "--revoke-bindings".to_owned()));
+        words.extend(self.without.iter().map(|it| format!("--without {it}")));
+        words.extend(view.abandoned.iter().map(|it| format!("--abandon {it}")));
+        let fields = Vec::from_iter(plan.changes.iter().map(|it| it.field.as_str()));
+        words.extend((!fields.is_empty()).then(|| format!("(changes {})", fields.join(", "))));
+        audit::record(site, &words.join(" "));
     }
 
     /// `usage`: `None` if the broker has not reported it.
@@ -107,8 +206,7 @@ impl Options {
         usage: Option<&Usage>,
         holder: &str,
     ) -> Extras {
-        // Without the process ID.
-        let author = holder.split(' ').next().unwrap_or(holder);
+        let author = audit::author(holder);
         let (fields, unknown) = (edits::fields(source), Usage::default());
         let review = Review {
             source,
@@ -120,7 +218,7 @@ impl Options {
         if !self.revert {
             problems.extend(review.reverts(author));
         }
-        if usage.is_none() && record.broker.is_some() && !changes.is_empty() {
+        if usage.is_none() && record.has_broker() && !changes.is_empty() {
             let what = "it cannot be asked, so the changes are not checked against its clusters";
             problems.push(Code::NotChecked.at("broker", false, what));
         }
@@ -129,6 +227,17 @@ impl Options {
                 "the kubeconfigs of its bindings stay valid: to revoke them, run `provisioner fleet unbind --account {account}`"
             );
             problems.push(Code::Broker.at(format!("account {account}"), false, what));
+        }
+        if self.rotate.contains(&Secret::Passwords) && !self.revoke_bindings {
+            let what = "the kubeconfigs of their bindings stay valid: to revoke them, run `provisioner fleet unbind --account ACCOUNT`";
+            problems.push(Code::Broker.at("accounts", false, what));
+        }
+        let mut hosts = source.spec.pool.iter().flat_map(|it| &it.value.hosts);
+        if self.rotate.contains(&Secret::SshKey)
+            && (source.spec.pool.is_none() || hosts.any(|it| it.ssh.key.is_some()))
+        {
+            let what = "your own keys, and those on a provider's hosts, are not replaced: see \"Secrets\" in docs/operator/platform.md";
+            problems.push(Code::Broker.at("ssh-key", source.spec.pool.is_none(), what));
         }
         let mut applied = record.clone();
         edits::record(
@@ -150,7 +259,10 @@ impl Options {
         // A partial plan has stored the new passwords, but has not reached the broker.
         if !plan.is_partial || !self.revoke_bindings {
             self.new_passwords.clear();
+            self.rotate.clear();
         }
+        // A partial plan changes no CA.
+        self.changes_trust &= plan.is_partial;
         if !plan.is_partial {
             (self.backup, self.has_run) = (None, true);
         }
@@ -186,4 +298,8 @@ impl Options {
             .map(|(name, what)| Code::Configuration.at(name.clone(), false, what))
             .collect()
     }
+}
+
+fn backup_key() -> String {
+    KeyPair::generate().identity.to_string()
 }

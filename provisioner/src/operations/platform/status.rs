@@ -6,6 +6,8 @@ use std::time::Duration;
 use agent::call::Call;
 use anyhow::Result;
 use broker::fleet::{Fleet, Totals};
+use broker::model::infrastructure::{Infrastructure, OffsiteBackup};
+use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use serde::Serialize;
 
 use super::{Wanted, installed};
@@ -29,12 +31,17 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// It serializes to the output of `provisioner platform status --json`.
 #[derive(Debug, Serialize)]
 pub struct PlatformStatus {
-    /// Whether no edge host, etcd or the broker has a problem. Clusters do not count.
+    /// Whether no host, etcd, the brokers or the scheduled backups have a problem. Clusters do not count.
     pub healthy: bool,
     pub(crate) hosts: Vec<HostStatus>,
     pub(crate) etcd: Option<health::etcd::Report>,
-    /// The broker's host.
+    /// The host of the broker that runs the tasks.
     pub(crate) broker: String,
+    /// As that broker reports it.
+    #[serde(flatten)]
+    pub(crate) infrastructure: Infrastructure,
+    /// What is unwise, but not broken.
+    pub(crate) warnings: Vec<String>,
     /// `None` if the broker does not respond.
     pub(crate) fleet: Option<Totals>,
     #[serde(serialize_with = "messages")]
@@ -72,7 +79,11 @@ pub fn status(wanted: &Wanted, environment: &Environment<'_>) -> Result<Platform
 pub(crate) fn wait(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
     site.poll(&site.spec.name, "the routers to serve", TIMEOUT)
         .require(|| {
-            let status = inspect(wanted, site, &BTreeMap::new())?;
+            let mut status = inspect(wanted, site, &BTreeMap::new())?;
+            // The member of a host that is left out is down.
+            status
+                .etcd
+                .take_if(|_| site.masters().any(|it| site.host(it).is_err()));
             Ok(status.of_hosts().iter().map(Problem::to_string).collect())
         })
 }
@@ -94,20 +105,46 @@ fn inspect(
         ]
         .into(),
     )?;
-    let view = wanted.view(&found);
+    let mut view = wanted.view(&found);
     let platform = installed(&view)?;
+    view.peers
+        .retain(|it| !platform.record.absent.contains(&it.name));
     let mut hosts = of_hosts(&view, unreachable);
     for (status, seen) in hosts.iter_mut().zip(&view.hosts) {
         status.problems.extend(problems(&platform, seen));
     }
-    hosts.iter_mut().for_each(|it| it.role = "edge");
+    for host in &mut hosts {
+        let has_router = platform
+            .source
+            .spec
+            .routers
+            .iter()
+            .any(|it| it.name == host.name);
+        host.role = if has_router { "edge" } else { "internal" };
+    }
     let broker = view
         .hosts
         .iter()
         .find(|it| it.host.name == platform.broker.name);
-    let fleet = broker
-        .and_then(|it| serde_json::from_str::<Fleet>(&it.facts.commands.get(FLEET)?.stdout).ok());
-    let broker_problems = match &fleet {
+    let reports = view
+        .masters()
+        .filter(|it| platform.brokers().any(|host| host.name == it.host.name));
+    let reports = reports.filter_map(|it| {
+        Some((
+            &it.host.name,
+            serde_json::from_str::<Fleet>(&it.facts.commands.get(FLEET)?.stdout).ok()?,
+        ))
+    });
+    let mut reports = Vec::from_iter(reports);
+    // The leader's comes last.
+    reports
+        .sort_by_key(|(name, it)| (it.store_connected, it.infrastructure.leader() == Some(name)));
+    let fleet = reports.pop().map(|it| it.1);
+    let infrastructure = fleet
+        .as_ref()
+        .map(|it| it.infrastructure.clone())
+        .unwrap_or_default();
+    let mut broker_problems: Vec<String> = match &fleet {
         Some(fleet) if fleet.store_connected => {
             fleet.problems.iter().map(|it| it.message.clone()).collect()
         }
@@ -115,7 +152,43 @@ fn inspect(
             "it does not respond or has no store, so no cluster is ordered or repaired".to_owned(),
         ],
     };
-
+    for (name, report) in &reports {
+        let own = report
+            .problems
+            .iter()
+            .filter(|it| it.source == "replication");
+        broker_problems.extend(own.map(|it| format!("on {name}: {}", it.message)));
+    }
+    let mut warnings = Vec::new();
+    if let Some(fleet) = fleet.as_ref().filter(|it| it.store_connected) {
+        broker_problems.extend(replication_problems(&platform, &infrastructure));
+        let is_scheduled = platform.source.spec.backups.is_some();
+        let finding = backup_problem(
+            infrastructure.offsite_backup.as_ref(),
+            is_scheduled,
+            fleet.now,
+        );
+        if is_scheduled {
+            &mut broker_problems
+        } else {
+            &mut warnings
+        }
+        .extend(finding);
+        let is_full = infrastructure.pool.is_some_and(|it| it.free == 0);
+        warnings.extend(
+            is_full
+                .then(|| "the pool has no free host, so orders and replacements fail".to_owned()),
+        );
+    }
+    if view
+        .masters()
+        .flat_map(|it| it.facts.authorities.values())
+        .any(|it| it.len() > 1)
+    {
+        broker_problems.push(
+            "a rotation of the CAs is unfinished: run `provisioner platform rotate cas`".to_owned(),
+        );
+    }
     let mut broker_problems = Vec::from_iter(
         broker_problems
             .into_iter()
@@ -136,7 +209,7 @@ fn inspect(
                 Code::CertificateExpiry.at(
                     "broker",
                     false,
-                    "the platform's CAs expire within a year",
+                    "the platform's CAs expire within a year: run `provisioner platform rotate cas`",
                 )
             }),
     );
@@ -146,7 +219,11 @@ fn inspect(
         healthy: false,
         hosts,
         etcd,
-        broker: platform.broker.name,
+        broker: infrastructure
+            .leader()
+            .map_or(platform.broker.name, str::to_owned),
+        infrastructure,
+        warnings,
         fleet: fleet.map(|it| it.totals),
         broker_problems,
     };
@@ -155,8 +232,62 @@ fn inspect(
     Ok(status)
 }
 
+fn replication_problems(platform: &Platform, found: &Infrastructure) -> Vec<String> {
+    if !platform.record.has_shared_broker {
+        return Vec::new();
+    }
+    let problem = |name: &String| match found.brokers.iter().find(|it| it.name == *name) {
+        None => Some(format!(
+            "the broker on {name} is not running, or has no store"
+        )),
+        Some(it) if !it.in_sync => Some(format!(
+            "the broker on {name} does not have all backups yet, and cannot take over"
+        )),
+        Some(_) => None,
+    };
+    let leaderless = found
+        .leader()
+        .is_none()
+        .then(|| "no broker leads, so no task runs".to_owned());
+    platform
+        .brokers()
+        .filter_map(|it| problem(&it.name))
+        .chain(leaderless)
+        .collect()
+}
+
+fn backup_problem(state: Option<&OffsiteBackup>, is_scheduled: bool, now: u64) -> Option<String> {
+    if let Some(error) = state
+        .and_then(|it| it.error.as_ref())
+        .filter(|_| is_scheduled)
+    {
+        return Some(format!("the last off-site backup failed: {error}"));
+    }
+    let advice = if is_scheduled {
+        "see the journal of gatehouse-offsite-backup on the leader"
+    } else {
+        "set `backups`"
+    };
+    match state.and_then(|it| it.taken) {
+        _ if state.is_some_and(|it| it.is_recent(now)) => None,
+        Some(taken) => Some(format!(
+            "the newest off-site backup is from {}: {advice}",
+            rfc3339_seconds(from_unix_seconds(taken))
+        )),
+        None if is_scheduled => Some(
+            "there is no off-site backup yet; the first starts within a minute of `apply`"
+                .to_owned(),
+        ),
+        None => Some(format!(
+            "there is no off-site backup, so the loss of these hosts loses all records and backups: {advice}"
+        )),
+    }
+}
+
 fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<Problem> {
+    let has_router = platform.has_router(seen.host);
     let mut problems = match seen.facts.answer("probe") {
+        _ if !has_router => Vec::new(),
         Some(lines) => lines
             .lines()
             .map(|it| Code::Router.problem(untrusted::line(it)))
@@ -174,15 +305,21 @@ fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<Problem> {
     }
     if platform
         .source
-        .bundles
-        .iter()
+        .bundle_files
+        .keys()
         .any(|it| is_bundle_damaged(seen.facts, it))
     {
         problems.push(apply(Code::Bundle, "a bundle of the broker lacks files"));
     }
     let conntrack = guard(seen.facts).and_then(|it| it.conntrack_warning());
     problems.extend(conntrack.map(|it| Code::Firewall.problem(it)));
-    if !platform.record.routers.contains(&seen.host.address) {
+    if platform.record.absent.contains(&seen.host.name) {
+        problems.push(apply(
+            Code::Component,
+            "it was left out of a change, and is cut off from the other hosts",
+        ));
+    }
+    if has_router && !platform.record.routers.contains(&seen.host.address) {
         problems.push(apply(
             Code::Router,
             "not every cluster admits its router yet",

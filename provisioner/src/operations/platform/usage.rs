@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::backup::platform::PROVISIONER;
 use crate::host::site::{Site, all};
-use crate::model::plan::{Seen, View};
+use crate::model::plan::View;
 use crate::model::render::platform::{REGISTRY_PORT, Record, Source};
 use crate::phases::platform::pool;
 use crate::planning::survey::platform::review::{Cluster, PoolHost, Usage};
@@ -38,11 +38,12 @@ fn report<T: DeserializeOwned>(
 /// The pool's clean hosts that have to be enrolled again.
 pub(super) fn reinstalled(
     site: &Site<'_>,
-    broker: &Seen<'_>,
+    view: &View<'_>,
+    broker: &str,
     source: &Source,
     usage: &Usage,
 ) -> Result<Vec<String>> {
-    let new = pool::to_enrol(&source.spec, broker.facts);
+    let new = pool::to_enrol(&source.spec, pool::known_hosts(view));
     let clean = usage.hosts.iter().filter(|it| it.cluster.is_none());
     let clean: BTreeMap<_, &PoolHost> = clean
         .map(|it| ((it.host.clone(), it.address), it))
@@ -67,7 +68,7 @@ pub(super) fn reinstalled(
             );
         }
     }
-    let rejecting = site.perform(&broker.host.name, Task::TryLogins(logins))?;
+    let rejecting = site.perform(broker, Task::TryLogins(logins))?;
     names.extend(rejecting.lines().map(str::to_owned));
     Ok(names)
 }

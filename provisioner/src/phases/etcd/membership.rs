@@ -104,12 +104,13 @@ fn voters(members: &[Member]) -> Vec<&str> {
 pub(crate) fn wait_for_voters(site: &Site<'_>, via: &str) -> Result<()> {
     // Its own member may have just restarted.
     wait_for_member(site, via)?;
-    voters(&site.etcd(via).members()?)
-        .into_iter()
-        .try_for_each(|url| {
-            let what = format!("the etcd member at {url} to be healthy");
-            site.wait(via, &what, etcdctl_at(url, &READ), 60)
-        })
+    let mut members = site.etcd(via).members()?;
+    // A platform can be changed without a host that is down.
+    members.retain(|it| site.host(&it.name).is_ok() || site.masters().all(|name| name != it.name));
+    voters(&members).into_iter().try_for_each(|url| {
+        let what = format!("the etcd member at {url} to be healthy");
+        site.wait(via, &what, etcdctl_at(url, &READ), 60)
+    })
 }
 
 /// Gives a learner its vote. Only who leads can: others pass this on without saying who asks, which is refused once etcd asks

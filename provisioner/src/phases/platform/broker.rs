@@ -1,17 +1,19 @@
-//! Steps on the broker's host.
+//! Steps on a broker's host.
 
 use std::path::Path;
 use std::time::Duration;
 
-use agent::edge::{SNAPSHOT, Task};
+use agent::edge::{LEASES_FILE, SNAPSHOT, Task};
 use anyhow::{Context as _, Result, bail, ensure};
 use broker::fleet::{Fleet, FleetUpgrade, FleetUpgradeState};
 use broker::model::obstacle::Obstacle;
 
-use crate::backup::platform::{PROVISIONER, discard_snapshot};
+use crate::backup::platform::{self as archive, PROVISIONER, discard_snapshot};
 use crate::host::site::Site;
 use crate::host::wait::listed;
 use crate::model::bundle::{Bundle, Item, MANIFEST};
+use crate::model::render::platform::broker::{FENCE_UNIT, POOL};
+use crate::model::render::platform::{BROKER_USER, BUNDLES};
 use crate::model::untrusted;
 
 /// The name of [`fleet_query`].
@@ -20,7 +22,7 @@ pub(crate) const FLEET: &str = "fleet";
 const TIMEOUT: Duration = Duration::from_hours(12);
 /// How long a rollout may finish no cluster.
 const MAX_STALL: Duration = Duration::from_mins(15);
-const STUCK: &str = "not every cluster was updated, so a new router stays closed to clients. Fix these clusters, or use `--skip CLUSTER`";
+const STUCK: &str = "not every cluster was updated, so a new router stays closed to clients, and a new CA unused. Fix these clusters, or use `--skip CLUSTER`";
 
 /// Its exit status is the fleet's health.
 pub(crate) fn fleet_query() -> Vec<String> {
@@ -58,19 +60,70 @@ pub(super) fn upload_bundle(
     site.perform(host, task).map(drop)
 }
 
-pub(super) fn restore(site: &Site<'_>, host: &str, is_old: bool) -> Result<()> {
+pub(super) fn pool(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<String> {
+    site.run(
+        host,
+        &[&[PROVISIONER, "pool", "--file", POOL], arguments].concat(),
+        "",
+    )
+}
+
+/// A bundle's manifest comes last, because it marks a complete bundle.
+pub(super) fn copy(site: &Site<'_>, from: &str, to: &str, path: &str) -> Result<()> {
+    let member = format!(".{path}");
+    if !path.starts_with(BUNDLES) {
+        return archive::transfer(site, from, to, &[member]);
+    }
+    let manifest = format!("{member}/{MANIFEST}");
+    archive::transfer(site, from, to, &[format!("--exclude={manifest}"), member])?;
+    archive::transfer(site, from, to, &[manifest])
+}
+
+pub(super) fn migrate(site: &Site<'_>, host: &str, has_pool: bool) -> Result<()> {
+    let remove_fence = r#"[ ! -e "/etc/systemd/system/$0" ] || { systemctl disable --now "$0" && rm "/etc/systemd/system/$0"; }"#;
+    site.run(host, &["sh", "-c", remove_fence, FENCE_UNIT], "")?;
+    fleet(site, host, &["store", "migrate"])?;
+    if has_pool {
+        pool(site, host, &["migrate"])?;
+    }
+    Ok(())
+}
+
+/// No broker has run on the new store, so what an interrupted attempt has written there is deleted.
+pub(super) fn restore(site: &Site<'_>, host: &str, is_shared: bool, has_pool: bool) -> Result<()> {
     site.perform(host, Task::SetBrokerStoreAside)?;
+    let install = format!(
+        "[ ! -e {SNAPSHOT}/leases.json ] || install -m600 -o{BROKER_USER} -g{BROKER_USER} {SNAPSHOT}/leases.json {LEASES_FILE}"
+    );
+    site.run(host, &["sh", "-c", &install], "")?;
+    if is_shared {
+        for prefix in ["/gatehouse-broker/", "/gatehouse-pool/"] {
+            site.etcd(host).run(&["del", "--prefix", prefix])?;
+        }
+    }
+    if is_shared && has_pool {
+        pool(site, host, &["migrate"])?;
+    }
     fleet(
         site,
         host,
         &["store", "restore", &format!("{SNAPSHOT}/broker.json")],
     )?;
-    if is_old {
-        let corrections = fleet(site, host, &["store", "accept", "--dry-run"])?;
-        site.environment.notice(&untrusted::message(&corrections));
-        fleet(site, host, &["store", "accept", "--yes"])?;
-    }
+    let corrections = fleet(site, host, &["store", "accept", "--dry-run"])?;
+    site.environment.notice(&untrusted::message(&corrections));
+    fleet(site, host, &["store", "accept", "--yes"])?;
     discard_snapshot(site, host)
+}
+
+pub(super) fn await_replica(site: &Site<'_>, host: &str, names: &[String]) -> Result<()> {
+    site.poll(host, "a copy of the backups", TIMEOUT)
+        .require(|| {
+            let brokers = report(site, host)?.infrastructure.brokers;
+            let has_copy = brokers
+                .iter()
+                .any(|it| it.in_sync && names.contains(&it.name));
+            Ok(if has_copy { Vec::new() } else { names.to_vec() })
+        })
 }
 
 /// Starts the broker's rollout of its settings, and waits for it.
@@ -119,7 +172,7 @@ pub(crate) fn wait_for_rollouts(site: &Site<'_>, host: &str) -> Result<()> {
         })
 }
 
-fn report(site: &Site<'_>, host: &str) -> Result<Fleet> {
+pub(crate) fn report(site: &Site<'_>, host: &str) -> Result<Fleet> {
     let end = site.try_run(host, fleet_query(), "", 60)?;
     serde_json::from_str(&end.stdout)
         .ok()

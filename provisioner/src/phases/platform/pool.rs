@@ -1,34 +1,49 @@
-//! Gives the broker SSH access to the pool's hosts, through the operator's own.
+//! The brokers' SSH access to the pool's hosts. The first login is the operator's own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use agent::edge::{KNOWN_HOSTS, Login, Task};
-use agent::facts::Facts;
+use agent::edge::{KNOWN_HOSTS, Login, Task, serial_of};
+use agent::identity::{self, Identity};
 use agent::protocol::{Answer, Request};
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use config::cluster::Host;
 use config::platform::PlatformSpec;
 use config::pool::parse_host_key;
+use serde::Deserialize;
 
+use super::broker;
 use crate::host::site::Site;
+use crate::model::plan::View;
 use crate::model::untrusted;
 
 /// The hosts that need the broker's key, or whose host key the file lacks.
 pub(crate) fn hosts(spec: &PlatformSpec) -> impl Iterator<Item = Host> + use<> {
+    let mut hosts = all_hosts(spec);
+    hosts.retain(|(it, has_host_key)| !has_host_key || it.ssh.key.is_none());
+    hosts.into_iter().map(|it| it.0)
+}
+
+/// Each with whether the file has its host key.
+fn all_hosts(spec: &PlatformSpec) -> Vec<(Host, bool)> {
     let hosts = spec.pool.iter().flat_map(|it| &it.value.hosts);
-    let hosts = hosts.filter(|it| it.host_key.is_none() || it.ssh.key.is_none());
-    let hosts = hosts.map(|it| Host {
+    let host = |it: &config::pool::PoolHost| Host {
         name: it.name.clone(),
         address: it.address,
         size: it.size,
         ssh: it.ssh.clone(),
-    });
-    Vec::from_iter(hosts).into_iter()
+    };
+    hosts.map(|it| (host(it), it.host_key.is_some())).collect()
 }
 
-/// Those of them that were never enrolled.
-pub(crate) fn to_enrol(spec: &PlatformSpec, broker: &Facts) -> Vec<Host> {
-    let lines = broker.answer(KNOWN_HOSTS).unwrap_or_default().lines();
+/// The newest of the brokers' `known_hosts`.
+pub(crate) fn known_hosts<'a>(view: &View<'a>) -> &'a str {
+    let files = view.masters().filter_map(|it| it.facts.answer(KNOWN_HOSTS));
+    files.max_by_key(|it| serial_of(it)).unwrap_or_default()
+}
+
+/// Those of [`hosts`] that were never enrolled.
+pub(crate) fn to_enrol(spec: &PlatformSpec, known_hosts: &str) -> Vec<Host> {
+    let lines = known_hosts.lines();
     let known = BTreeSet::from_iter(lines.filter_map(|it| it.split(' ').next()));
     hosts(spec)
         .filter(|it| !known.contains(it.ssh.known_as(it.address).as_str()))
@@ -37,22 +52,156 @@ pub(crate) fn to_enrol(spec: &PlatformSpec, broker: &Facts) -> Vec<Host> {
 
 /// How the broker logs in with its own key; `None` if it uses the operator's.
 pub(crate) fn login(host: &Host) -> Option<Login> {
-    host.ssh.key.is_none().then(|| Login {
+    host.ssh
+        .key
+        .is_none()
+        .then(|| login_with(host, Vec::new(), true))
+}
+
+/// The logins to all hosts, for commands that send no secret. A hook may have replaced a host's key, so that is not checked.
+pub(super) fn logins(spec: &PlatformSpec) -> BTreeMap<String, Login> {
+    let login = |(host, _): (Host, bool)| {
+        let upload = spec
+            .uploads()
+            .find(|it| Some(&it.from) == host.ssh.key.as_ref());
+        let login = login_with(&host, Vec::from_iter(upload.map(|it| it.to.clone())), false);
+        (host.name, login)
+    };
+    all_hosts(spec).into_iter().map(login).collect()
+}
+
+fn login_with(host: &Host, identities: Vec<String>, checks_host_key: bool) -> Login {
+    Login {
         address: host.ssh.address_or(host.address),
         port: host.ssh.port.unwrap_or(22),
         user: host.ssh.user.as_deref().unwrap_or("root").to_owned(),
         bastion: host.ssh.bastion.clone(),
-        checks_host_key: true,
-    })
+        checks_host_key,
+        identities,
+    }
 }
 
-pub(super) fn enrol(site: &Site<'_>, broker: &str, host: &Host) -> Result<()> {
+/// A tenant can make its own workers fail, so single failures are only reported.
+pub(super) fn change_keys(
+    site: &Site<'_>,
+    broker: &str,
+    logins: &BTreeMap<String, Login>,
+    add: &str,
+    remove: &[String],
+) -> Result<()> {
+    // Public keys have no character that the shell interprets.
+    let patterns = String::from_iter(
+        remove
+            .iter()
+            .map(String::as_str)
+            .chain([add])
+            .map(|it| format!(" -e '{it}'")),
+    );
+    let script = format!(
+        "set -e; umask 077; cd; mkdir -p .ssh; cd .ssh; touch authorized_keys
+        grep -vF{patterns} authorized_keys >authorized_keys.new || [ $? = 1 ]
+        echo '{add} gatehouse-broker' >>authorized_keys.new; sync authorized_keys.new; mv authorized_keys.new authorized_keys"
+    );
+    let done = run_on_hosts(site, broker, logins, script)?;
+    let failed = Vec::from_iter(
+        logins
+            .keys()
+            .filter(|it| !done.contains_key(*it))
+            .map(String::as_str),
+    );
+    ensure!(
+        failed.len() < 2 || !done.is_empty(),
+        "the broker cannot log in to any host of the pool: check its network, and apply"
+    );
+    if !failed.is_empty() {
+        site.environment.notice(&format!(
+            "warning: the broker cannot log in to {}, where its old SSH key stays and the new one may be missing: rotate `ssh-key` again when that is fixed",
+            failed.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+/// An entry of `pool status --json`.
+#[derive(Deserialize)]
+struct Lease {
+    host: String,
+    state: String,
+    cluster: Option<String>,
+}
+
+/// Quarantines the hosts that a backup takes for free, but that are or were in use, or do not say.
+pub(super) fn ask_hosts(
+    site: &Site<'_>,
+    broker: &str,
+    logins: &BTreeMap<String, Login>,
+) -> Result<()> {
+    let script = format!(
+        "cat {} || {{ sudo -n journalctl -qn1 -u kubelet -u etcd || journalctl -qn1 -u kubelet -u etcd; }} | head -c 9",
+        identity::path()
+    );
+    let answers = run_on_hosts(site, broker, logins, script)?;
+    let leases: Vec<Lease> =
+        serde_json::from_str(&broker::pool(site, broker, &["status", "--json"])?)?;
+    for lease in leases {
+        let Some(finding) = finding(&lease, answers.get(&lease.host).map(String::as_str)) else {
+            continue;
+        };
+        let outcome = if lease.cluster.is_none() {
+            let reason = format!("--reason=after a restore, {finding}");
+            broker::pool(site, broker, &["quarantine", &lease.host, &reason])?;
+            "it is quarantined"
+        } else {
+            "compare that cluster's hosts with its record before you resume the fleet"
+        };
+        site.environment
+            .notice(&format!("warning: {}: {finding}; {outcome}", lease.host));
+    }
+    Ok(())
+}
+
+/// How a host's answer differs from its lease. Pure.
+fn finding(lease: &Lease, answer: Option<&str>) -> Option<String> {
+    let owner = answer.and_then(|it| serde_json::from_str::<Identity>(it).ok());
+    let owner = owner.map(|it| untrusted::line(&it.name));
+    match (&lease.cluster, answer, owner) {
+        (Some(_), ..) if lease.state != "leased" => None,
+        (cluster, _, Some(owner)) => {
+            (cluster.as_ref() != Some(&owner)).then(|| format!("it belongs to the cluster {owner}"))
+        }
+        (_, None, _) => Some("it could not be asked who uses it".to_owned()),
+        (Some(cluster), ..) => Some(format!("it no longer belongs to the cluster {cluster}")),
+        (None, Some(journal), _) => {
+            (!journal.is_empty()).then(|| "it has been used since it was installed".to_owned())
+        }
+    }
+}
+
+/// The output of each host on which the script succeeds.
+fn run_on_hosts(
+    site: &Site<'_>,
+    broker: &str,
+    logins: &BTreeMap<String, Login>,
+    script: String,
+) -> Result<BTreeMap<String, String>> {
+    let output = site.perform(broker, Task::RunOnHosts(logins.clone(), script))?;
+    let lines = output.lines().filter_map(|it| it.split_once(' '));
+    Ok(lines
+        .map(|(name, it)| (name.to_owned(), it.to_owned()))
+        .collect())
+}
+
+pub(super) fn enrol(
+    site: &Site<'_>,
+    brokers: &[String],
+    host: &Host,
+    public_key: &str,
+) -> Result<()> {
     let (user, uses_own_key) = (
         host.ssh.user.as_deref().unwrap_or("root"),
         host.ssh.key.is_none(),
     );
-    let public_key = site.perform(broker, Task::CreateBrokerKey)?;
-    let public_key = uses_own_key.then(|| public_key.trim().to_owned());
+    let public_key = uses_own_key.then(|| format!("{public_key} gatehouse-broker"));
     let keys = authorize(site, host, Task::Authorize(user.to_owned(), public_key))?;
     let name = host.ssh.known_as(host.address);
     let advice = "the broker cannot log in. It does not read your SSH configuration, so set the user and port in `pool.ssh`";
@@ -61,7 +210,8 @@ pub(super) fn enrol(site: &Site<'_>, broker: &str, host: &Host) -> Result<()> {
         keys,
         login: login(host),
     };
-    site.perform(broker, task).map(drop).context(advice)
+    let trust = |broker: &String| site.perform(broker, task.clone()).map(drop).context(advice);
+    brokers.iter().try_for_each(trust)
 }
 
 /// Returns the host's keys.
@@ -84,4 +234,34 @@ fn authorize(site: &Site<'_>, host: &Host, task: Task) -> Result<Vec<String>> {
         .lines()
         .filter_map(|it| parse_host_key(it).ok())
         .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_host_that_shows_no_use_stays_free_after_a_restore() {
+        let finding = |state: &str, cluster: Option<&str>, answer| {
+            let (host, state, cluster) =
+                (String::new(), state.to_owned(), cluster.map(str::to_owned));
+            finding(
+                &Lease {
+                    host,
+                    state,
+                    cluster,
+                },
+                answer,
+            )
+            .is_some()
+        };
+        let owned = Some(r#"{"name": "k1", "zone": "", "id": ""}"#);
+        assert!(!finding("free", None, Some("")));
+        for answer in [owned, Some("Dec 31 17"), None] {
+            assert!(finding("free", None, answer), "{answer:?}");
+        }
+        assert!(!finding("leased", Some("k1"), owned));
+        assert!(finding("leased", Some("k2"), owned) && finding("leased", Some("k1"), Some("")));
+        assert!(!finding("quarantined", Some("k2"), None));
+    }
 }

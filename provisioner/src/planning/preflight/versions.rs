@@ -71,7 +71,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         if let Some(reason) = change.and_then(|(from, to)| steps::etcd(&from.version, to)) {
             problems.push(Code::Version.at(host, true, format!("its etcd: {reason}")));
         }
-        let is_old = seen.role.is_worker() && seen.facts.machine.cgroups == 1;
+        let is_old = view.runs_pods(seen.role) && seen.facts.machine.cgroups == 1;
         if is_old && wanted.minor >= WITHOUT_CGROUP_V1 && !view.spec.allow_cgroup_v1 {
             problems.push(Code::HostRequirement.at(
                 host,

@@ -2,6 +2,7 @@
 
 pub(crate) mod edits;
 pub(crate) mod review;
+pub(crate) mod secrets;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,8 @@ use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::View;
 use crate::model::render::platform::{
-    BROKER_ADMIN, BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, ROUTER_ADMIN, Record, Source,
+    BROKER_ADMIN, BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, REPLICATION_PORT, ROUTER_ADMIN,
+    ROUTER_UNIT, Record, Source,
 };
 use crate::model::stack::Stack;
 use crate::phases;
@@ -38,7 +40,7 @@ use crate::planning::{planner, preflight};
 const MAX_DEPTH: usize = 2;
 
 impl Wanted {
-    /// Reads the files that `spec` names, and the bundles' manifests. The edge hosts run the last release's bundle.
+    /// Reads the files that `spec` names, and the bundles' manifests.
     ///
     /// # Errors
     /// The first file that cannot be used.
@@ -49,6 +51,15 @@ impl Wanted {
     fn read_platform(spec: PlatformSpec) -> Result<Self> {
         let (mut files, mut bundles, catalog) = (BTreeMap::new(), Vec::new(), &spec.catalog.value);
         let mut bundle_files = BTreeMap::new();
+        let mut locate = |bundle: &Bundle| {
+            let directory = format!("{BUNDLES}/{:.16}", sha256::of(bundle.manifest()));
+            let paths = bundle
+                .items()
+                .iter()
+                .map(|it| format!("{directory}/{}", it.name));
+            bundle_files.insert(directory.clone(), paths.collect());
+            directory
+        };
         spec.uploads()
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;
         for release in &catalog.releases {
@@ -57,17 +68,11 @@ impl Wanted {
                 bundle: Some(release.bundle.clone()),
                 ..parse_settings(&catalog.cluster)?
             })?;
-            let bundle = Bundle::open(&release.bundle)?;
-            let directory = format!("{BUNDLES}/{:.16}", sha256::of(bundle.manifest()));
-            let paths = bundle
-                .items()
-                .iter()
-                .map(|item| format!("{directory}/{}", item.name));
-            bundle_files.insert(directory.clone(), paths.collect());
-            bundles.push(directory);
+            bundles.push(locate(&Bundle::open(&release.bundle)?));
         }
-        let path = &catalog.latest().bundle;
+        let path = &spec.bundle;
         let bundle = Bundle::open(path)?;
+        let own_bundle = locate(&bundle);
         ensure!(
             bundle.item("provisioner").is_some()
                 && !bundle.binary_lacks("provisioner", Capability::Platform),
@@ -93,19 +98,45 @@ impl Wanted {
             .map(pki::read_ca)
             .transpose()?
             .unwrap_or_default();
-        let [has_generation, has_unbind] = [Capability::Generation, Capability::Unbind]
-            .map(|it| !bundle.binary_lacks("provisioner", it));
+        let [has_generation, has_unbind, has_replication] = [
+            Capability::Generation,
+            Capability::Unbind,
+            Capability::Replication,
+        ]
+        .map(|it| !bundle.binary_lacks("provisioner", it));
+        ensure!(
+            has_replication || spec.backups.is_none() && spec.edge.masters == spec.routers,
+            "the Gatehouse binaries in {} are too old for `internal` and `backups`: create a new bundle",
+            path.display()
+        );
+        if let Some(backups) = &spec.backups {
+            ensure!(
+                bundle.item("restic").is_some(),
+                "{} lacks restic, which `backups` needs: create a new bundle",
+                path.display()
+            );
+            crate::backup::platform::offsite::check(&backups.value)?;
+        }
         let mut wanted = Self::of(spec.edge.clone(), bundle, stack);
         wanted.platform = Some(Arc::new(Source {
             spec,
             files,
             bundles,
+            own_bundle,
             bundle_files,
             router_ca,
             has_generation,
             has_unbind,
+            has_replication,
         }));
         Ok(wanted)
+    }
+
+    /// For a spec whose bundles have only their manifests, and so do not show what their binaries support.
+    pub(crate) fn set_replication(&mut self, has_replication: bool) {
+        if let Some(source) = self.platform.as_mut().and_then(Arc::get_mut) {
+            source.has_replication = has_replication;
+        }
     }
 
     /// For the operations that only the platform has.
@@ -121,7 +152,8 @@ impl Wanted {
         site: &Site<'_>,
         more: &BTreeMap<String, Call>,
     ) -> Result<Found> {
-        let connected = site.masters().filter(|it| site.host(it).is_ok());
+        let names = self.spec.hosts().map(|it| it.1.name.as_str());
+        let connected = names.filter(|it| site.host(it).is_ok());
         let blank = connected
             .map(|it| (it.to_owned(), Facts::default()))
             .collect();
@@ -144,7 +176,7 @@ impl Wanted {
             // Each host is asked as if it had every component.
             view.platform = Some(Platform {
                 source: Arc::clone(source),
-                record: Record::default(),
+                record: Record::with_every_file(&source.spec),
                 has_etcd: true,
                 broker: seen.host.clone(),
                 routers: BTreeMap::new(),
@@ -157,17 +189,26 @@ impl Wanted {
                 config::ports::ETCD_PEER,
                 REGISTRY_PORT,
                 BROKER_PORT,
+                REPLICATION_PORT,
                 ROUTER_ADMIN.port(),
                 BROKER_ADMIN.port(),
             ];
-            query
-                .files
-                .extend(source.bundles.iter().map(|it| format!("{it}/{MANIFEST}")));
+            query.files.extend(
+                source
+                    .bundle_files
+                    .keys()
+                    .map(|it| format!("{it}/{MANIFEST}")),
+            );
             // Edge hosts have no API server.
             query
                 .commands
                 .retain(|_, call| !matches!(call, Call::Get(_) | Call::List(_)));
-            query.commands.extend(phases::platform::queries());
+            if seen.role.is_master() {
+                query.commands.extend(phases::platform::queries());
+            }
+            if !query.units.iter().any(|it| it == ROUTER_UNIT) {
+                query.units.push(ROUTER_UNIT.to_owned());
+            }
             query.commands.extend(more.clone());
             query
                 .commands

@@ -1,30 +1,42 @@
-//! The broker, which runs on one edge host.
+//! The broker, with its SSH key and its pool.
 
-use agent::component::{Authority, Component, File, Probe};
+use std::collections::BTreeSet;
+
+use agent::component::{Authority, Component, File, Probe, Trace};
+use config::cluster::Host;
 use config::platform::Account;
 use serde_json::{Value, json};
 
 use super::{
-    BROKER_ADMIN, BROKER_PORT, BROKER_TLS, BROKER_UNIT, BROKER_USER, Platform, REGISTRY_PORT,
-    merged, secret, words,
+    BROKER_ADMIN, BROKER_PORT, BROKER_STORE_TLS, BROKER_TLS, BROKER_UNIT, BROKER_USER, Platform,
+    REGISTRY_PORT, REPLICATION_PORT, Record, SshKey, etcd_endpoints, etcd_store, merged, secret,
+    trusted_cas, words,
 };
-use crate::model::render::{at, authority, empty, etcd, unit_file, yaml};
+use crate::model::render::{at, authority, empty, etcd, live, unit_file, yaml};
 
-const FENCE_UNIT: &str = "gatehouse-broker-fence.service";
-const POOL: &str = "/etc/gatehouse/pool.yaml";
+pub(crate) const CONFIG: &str = "/etc/gatehouse/broker.yaml";
+pub(crate) const PLANS: &str = "/etc/gatehouse/plans.yaml";
+pub(crate) const FENCE_UNIT: &str = "gatehouse-broker-fence.service";
+pub(crate) const POOL: &str = "/etc/gatehouse/pool.yaml";
 const TOKEN: &str = "/etc/gatehouse/secrets/broker.token";
 const BACKUP_KEY: &str = "/etc/gatehouse/secrets/backup.key";
 const PASSWORDS: &str = "/etc/gatehouse/secrets/accounts";
 /// The file of [`Record::locked_password`](super::Record::locked_password). No account has such a name.
 const LOCKED: &str = "_locked";
+/// The start of the names of links to the route registry's CAs.
+const REGISTRY_CA: &str = "/etc/gatehouse/pki/registry-ca-";
+const SSH_KEYS: &str = "/etc/gatehouse/secrets/ssh";
+pub(crate) const SSH_DIRECTORY: &str = "/var/lib/gatehouse/broker/.ssh";
+/// Where ssh looks for the broker's key.
+pub(crate) const SSH_KEY: &str = "/var/lib/gatehouse/broker/.ssh/id_ed25519";
 
-pub(crate) fn component(platform: &Platform) -> Component {
+pub(crate) fn component(platform: &Platform, host: &Host) -> Component {
     let (source, record) = (&platform.source, &platform.record);
     // There it finds the agent beside its own binary.
-    let directory = source.bundles.last().expect("a catalog has a release");
+    let directory = &source.own_bundle;
     let mut unit = include_str!("../../../../systemd/gatehouse-broker.service")
         .replace("/usr/local/bin", directory);
-    if platform.has_etcd {
+    if platform.has_etcd && !platform.has_shared_broker() {
         unit = unit.replace(
             "\nExecStart=",
             &format!(
@@ -38,14 +50,8 @@ pub(crate) fn component(platform: &Platform) -> Component {
         ..secret(path, text, BROKER_USER)
     };
     let mut files = vec![
-        read_at_start(
-            "/etc/gatehouse/broker.yaml",
-            &yaml::document(&config(platform)),
-        ),
-        read_at_start(
-            "/etc/gatehouse/plans.yaml",
-            &yaml::document(&plans(platform)),
-        ),
+        read_at_start(CONFIG, &yaml::document(&config(platform, host))),
+        read_at_start(PLANS, &yaml::document(&plans(platform))),
         read_at_start(BACKUP_KEY, &record.backup_key),
         secret(TOKEN, &record.operator_token, BROKER_USER),
         unit_file(BROKER_UNIT, unit),
@@ -62,44 +68,112 @@ pub(crate) fn component(platform: &Platform) -> Component {
             &record.locked_password,
         ));
     }
-    files.extend(
-        source
-            .spec
-            .pool
-            .iter()
-            .map(|it| secret(POOL, yaml::document(&it.fields), BROKER_USER)),
-    );
+    if let Some(pool) = &source.spec.pool {
+        let fields = merged(&pool.fields, shared_store(platform));
+        files.push(secret(POOL, yaml::document(&fields), BROKER_USER));
+    }
+    files.extend(trusted_cas());
     // Old ones stay, because the records of clusters may name them.
     files.extend(platform.uploads("broker", BROKER_USER));
-    let directories = ["broker", "backups", "pool"]
-        .map(|it| format!("{}/{it}", agent::layout::STATE))
-        .join(" ");
+    let link = |serial| format!("ln -sfn {} {}", registry_ca(0), registry_ca(serial));
+    let mut commands = Vec::from_iter((1..=record.rotation.ca_serial).map(link));
+    // A running broker keeps its settings if the new ones are unusable.
+    commands.push(format!(
+        "runuser -u {BROKER_USER} -- {directory}/provisioner serve --check"
+    ));
     Component {
         files,
         prunes: Some(PASSWORDS),
-        commands: vec![
-            words(&format!(
-                "install -d -m 700 -o {BROKER_USER} -g {BROKER_USER} {directories}"
-            )),
-            // A running broker keeps its settings if the new ones are unusable.
-            words(&format!(
-                "runuser -u {BROKER_USER} -- {directory}/provisioner serve --check"
-            )),
-        ],
+        leaves: vec![Trace::Folder(format!("{REGISTRY_CA}*"))],
+        commands: commands.iter().map(|it| words(it)).collect(),
         unit: Some(BROKER_UNIT),
         ready: Some(Probe::Get {
             url: format!("http://{BROKER_ADMIN}/healthz"),
             ca: None,
             identity: None,
         }),
-        interrupts: Some(
-            "the broker's API; afterwards it resumes its operations, and rolls changes of `catalog.cluster` out to all clusters",
-        ),
+        interrupts: Some(match platform.has_shared_broker() {
+            true => {
+                "this broker's operations, which another resumes; changes of `catalog.cluster` are then rolled out to all clusters"
+            }
+            false => {
+                "the broker's API; afterwards it resumes its operations, and rolls changes of `catalog.cluster` out to all clusters"
+            }
+        }),
         ..empty("broker")
     }
 }
 
-/// Kills the broker when its host loses etcd's quorum, because the operator may restore it on another host.
+/// The broker's directories, and its SSH keys. The broker itself uses only the current one.
+pub(super) fn ssh_key(platform: &Platform) -> Component {
+    let keys = ssh_keys(&platform.record);
+    let mut files = Vec::from_iter(keys.map(|(path, key)| secret(path, &key.private, BROKER_USER)));
+    let public = platform
+        .record
+        .ssh_key
+        .as_ref()
+        .map(|it| format!("{} {BROKER_USER}\n", it.public));
+    files.push(live(
+        format!("{SSH_KEYS}/current.pub"),
+        public.unwrap_or_default(),
+    ));
+    let directories =
+        ["broker", "backups", "pool"].map(|it| format!("{}/{it}", agent::layout::STATE));
+    // Root would follow the links that the user puts into its own directories.
+    let as_user = |line: String| words(&format!("runuser -u {BROKER_USER} -- {line}"));
+    Component {
+        files,
+        prunes: Some(SSH_KEYS),
+        commands: vec![
+            words(&format!(
+                "install -d -m 700 -o {BROKER_USER} -g {BROKER_USER} {}",
+                directories.join(" ")
+            )),
+            as_user(format!("mkdir -p -m 700 {SSH_DIRECTORY}")),
+            as_user(format!("ln -sfn {SSH_KEYS}/current {SSH_KEY}")),
+            as_user(format!("ln -sfn {SSH_KEYS}/current.pub {SSH_KEY}.pub")),
+        ],
+        ..empty("broker SSH key")
+    }
+}
+
+/// The current key and the former ones, with their paths.
+pub(crate) fn ssh_keys(record: &Record) -> impl Iterator<Item = (String, &SshKey)> {
+    let current = record
+        .ssh_key
+        .iter()
+        .map(|it| (format!("{SSH_KEYS}/current"), it));
+    let former = record.rotation.former_ssh_keys.iter().enumerate();
+    current.chain(former.map(|(index, it)| (format!("{SSH_KEYS}/former-{index}"), it)))
+}
+
+/// A new name for the same file is a new setting, which the broker rolls out.
+fn registry_ca(serial: u32) -> String {
+    match serial {
+        0 => authority(Authority::Cluster).to_owned(),
+        _ => format!("{REGISTRY_CA}{serial}.crt"),
+    }
+}
+
+/// The field `store` of the broker's and the pool's files.
+fn shared_store(platform: &Platform) -> Value {
+    if !platform.has_shared_broker() {
+        return json!({});
+    }
+    json!({"store": etcd_store(&etcd_endpoints(platform), BROKER_STORE_TLS)})
+}
+
+/// The broker's and the pool's files for reading their records from another etcd that has the same certificates.
+pub(crate) fn configs_for(platform: &Platform, endpoint: &str, state: &str) -> [String; 2] {
+    let own =
+        json!({"store": etcd_store(&[endpoint.to_owned()], BROKER_STORE_TLS), "state": state});
+    let mut broker = config(platform, &platform.broker);
+    broker["store"] = Value::Null;
+    [broker, json!({"hosts": []})].map(|it| yaml::document(&merged(&it, own.clone())))
+}
+
+/// For a release whose broker cannot run on several hosts. It kills the broker when its host loses etcd's quorum, because the
+/// operator may restore it on another host.
 pub(super) fn fence() -> Component {
     let unit = format!(
         "[Unit]\nDescription=Stop the Gatehouse broker while this host has no etcd quorum\n\n\
@@ -122,7 +196,7 @@ fn quorum_check() -> String {
     )
 }
 
-fn config(platform: &Platform) -> Value {
+fn config(platform: &Platform, host: &Host) -> Value {
     let spec = &platform.source.spec;
     let former = platform.record.former_accounts.iter();
     let former = former.map(|name| Account {
@@ -140,7 +214,7 @@ fn config(platform: &Platform) -> Value {
     });
     let pool = json!({"command": ["/usr/local/bin/provisioner", "pool", "--file", POOL]});
     let mut generated = json!({
-        "listen": at(platform.broker.address, BROKER_PORT),
+        "listen": at(host.address, BROKER_PORT),
         "admin": BROKER_ADMIN,
         "certificate": format!("{BROKER_TLS}.crt"),
         "key": format!("{BROKER_TLS}.key"),
@@ -155,32 +229,49 @@ fn config(platform: &Platform) -> Value {
     if platform.record.is_restoring {
         generated["maintenance"] = json!({"replace_after": 0});
     }
-    merged(&spec.broker.fields, generated)
+    if platform.has_shared_broker() {
+        generated["replication"] =
+            json!({"name": host.name, "listen": at(host.address, REPLICATION_PORT)});
+    }
+    merged(
+        &spec.broker.fields,
+        merged(&generated, shared_store(platform)),
+    )
 }
 
 fn plans(platform: &Platform) -> Value {
     let source = &platform.source;
-    // The prefix keeps the names apart from those of the clusters' nodes.
-    let routers = platform
+    let routers = platform.routers.iter().map(|(name, address)| {
+        // The prefix keeps the names apart from those of the clusters' nodes.
+        let mut router = json!({"name": format!("router-{name}"), "addresses": [address]});
+        if !platform.is_present(name) {
+            // Clusters still admit it, but their health does not depend on it.
+            router["listeners"] = json!([]);
+        }
+        router
+    });
+    let present = platform
         .routers
         .iter()
-        .map(|(name, address)| json!({"name": format!("router-{name}"), "addresses": [address]}));
-    let addresses = platform
-        .routers
-        .values()
-        .map(|it| format!("https://{}", at(*it, REGISTRY_PORT)));
+        .filter(|it| platform.is_present(it.0));
+    let addresses = present.map(|it| format!("https://{}", at(*it.1, REGISTRY_PORT)));
+    let ca = registry_ca(platform.record.rotation.ca_serial);
     let cluster = json!({
         "dns": {"zone": source.spec.edge.dns.zone.as_str()},
         "routers": Vec::from_iter(routers),
-        "registry": {"addresses": Vec::from_iter(addresses), "ca": authority(Authority::Cluster), "credentials": {"token": TOKEN}},
+        "registry": {"addresses": Vec::from_iter(addresses), "ca": ca, "credentials": {"token": TOKEN}},
     });
     let mut plans = merged(&source.spec.catalog.fields, json!({"cluster": cluster}));
     for (index, directory) in source.bundles.iter().enumerate() {
         plans["releases"][index]["bundle"] = json!(directory);
     }
-    // Any edge host may get the broker.
     if let Some(list) = plans.pointer_mut("/cluster/firewall/ssh_from") {
-        *list = merged(list, json!(platform.router_addresses()));
+        *list = merged(
+            list,
+            json!(BTreeSet::from_iter(
+                source.spec.edge.masters.iter().map(|it| it.address)
+            )),
+        );
     }
     // Every router supports it, so a cluster that is ordered while one is down gets it too.
     if plans.pointer("/cluster/edge/mutual_tls").is_none()

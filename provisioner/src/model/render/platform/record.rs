@@ -1,9 +1,10 @@
-//! What every edge host stores about the platform: its secrets, and the changes that are complete.
+//! What every host with the broker's role stores about the platform: its secrets, and the changes that are complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use agent::component::{Component, File};
+use config::platform::PlatformSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::model::render::{empty, live};
@@ -17,8 +18,14 @@ pub(crate) struct Record {
     pub zone: String,
     /// Where the route registry's data is, once it has any.
     pub store: Option<Store>,
-    /// The host with the broker's data, once it has any.
+    /// The host whose files have the broker's records and the pool's leases, while any has.
     pub broker: Option<String>,
+    /// Whether those belong in etcd. While `broker` is set too, they are being moved there.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_shared_broker: bool,
+    /// The hosts that `--without` has left out. They may have outdated secrets, and are cut off from the others.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub absent: BTreeSet<String>,
     /// The routers that all clusters admit.
     pub routers: BTreeSet<IpAddr>,
     /// Whether missing data must come from a backup.
@@ -26,6 +33,11 @@ pub(crate) struct Record {
     pub operator_token: String,
     pub acme_key: String,
     pub backup_key: String,
+    /// The broker's. Releases up to 0.2.0 keep it only in its home directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ssh_key: Option<SshKey>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rotation: Rotation,
     /// By account.
     pub passwords: BTreeMap<String, String>,
     /// Removed accounts. The broker keeps them, locked, because it would not start if one had just ordered a cluster.
@@ -46,6 +58,35 @@ pub(crate) struct Record {
     /// The latest changes of those, oldest first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub edits: Vec<Edit>,
+}
+
+/// The secrets that are being replaced. A new one is accepted everywhere before it is used, and an old one until then.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Rotation {
+    pub former_tokens: Vec<String>,
+    pub next_acme_key: Option<String>,
+    pub next_ssh_key: Option<SshKey>,
+    /// Newest first. A later rotation tries them on the hosts that this one did not reach.
+    pub former_ssh_keys: Vec<SshKey>,
+    /// Whether those have yet to be removed from the pool's hosts.
+    pub is_revoking_ssh_keys: bool,
+    /// Counts the changes of the route registry's CAs.
+    pub ca_serial: u32,
+    /// The last of them that all clusters have.
+    pub clusters_ca_serial: u32,
+}
+
+impl Rotation {
+    /// With the current one, this stays below the six attempts that sshd allows by default.
+    pub(crate) const MAX_FORMER_SSH_KEYS: usize = 4;
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SshKey {
+    pub private: String,
+    /// `TYPE BASE64`
+    pub public: String,
 }
 
 /// The values in `platform.yaml`, by path: `catalog.plans[small].sizes`.
@@ -75,6 +116,30 @@ pub(crate) enum Store {
 
 impl Record {
     pub(crate) const PATH: &str = "/var/lib/gatehouse/platform.json";
+
+    /// One that leads to every file whose existence depends on the record.
+    pub(crate) fn with_every_file(spec: &PlatformSpec) -> Self {
+        let key = SshKey::default();
+        Self {
+            passwords: spec
+                .accounts
+                .iter()
+                .map(|it| (it.name.clone(), String::new()))
+                .collect(),
+            locked_password: "locked".to_owned(),
+            ssh_key: Some(key.clone()),
+            rotation: Rotation {
+                former_ssh_keys: vec![key; Rotation::MAX_FORMER_SSH_KEYS],
+                ..Rotation::default()
+            },
+            ..Self::default()
+        }
+    }
+
+    /// Whether a broker has been given its data.
+    pub(crate) fn has_broker(&self) -> bool {
+        self.broker.is_some() || self.has_shared_broker
+    }
 
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut Self)) {
         let before = self.clone();

@@ -3,27 +3,36 @@
 use agent::component::{Authority, Component, File, Probe};
 use agent::{layout, sha256};
 use config::cluster::Host;
-use config::ports::ETCD_CLIENT;
 use serde_json::{Value, json};
 
 use super::{
     BROKER_PORT, Platform, REGISTRY_PORT, REGISTRY_TLS, ROUTER_ADMIN, ROUTER_UNIT, ROUTER_USER,
-    ROUTES, STORE_TLS, merged, secret,
+    ROUTES, STORE_TLS, etcd_endpoints, etcd_store, merged, secret, trusted_cas,
 };
 use crate::model::render::{at, authority, empty, item, live, unit, unit_file, yaml};
 
+/// The routers' user and role in etcd, which has only the route registry's keys.
+pub(crate) const REGISTRY_ETCD_USER: &str = "gatehouse-router";
 const OPERATORS: &str = "/etc/gatehouse/secrets/operators.tokens";
 const ACME_KEY: &str = "/etc/gatehouse/secrets/acme.key";
 
 /// A running router reloads its files. Where that is not enough it gets a binary upgrade, which closes no listener and fails safely.
 pub(super) fn component(platform: &Platform, host: &Host) -> Component {
     let record = &platform.record;
-    let mut token = record.operator_token.split('_').skip(1);
-    let operator = format!(
-        "platform {} {}\n",
-        token.next().unwrap_or_default(),
-        sha256::of(token.next().unwrap_or_default())
-    );
+    let line = |name: &str, token: &str| {
+        let mut parts = token.split('_').skip(1);
+        let id = parts.next().unwrap_or_default();
+        format!(
+            "{name} {id} {}\n",
+            sha256::of(parts.next().unwrap_or_default())
+        )
+    };
+    let mut operators = line("platform", &record.operator_token);
+    for (index, token) in record.rotation.former_tokens.iter().enumerate() {
+        operators += &line(&format!("former-{index}"), token);
+    }
+    let acme_keys = std::iter::once(&record.acme_key).chain(&record.rotation.next_acme_key);
+    let acme_keys = Vec::from_iter(acme_keys.map(String::as_str)).join("\n");
     let mut files = vec![
         File {
             live: true,
@@ -34,8 +43,8 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
             config(platform, host),
             ROUTER_USER,
         ),
-        secret(OPERATORS, operator, ROUTER_USER),
-        secret(ACME_KEY, &record.acme_key, ROUTER_USER),
+        secret(OPERATORS, operators, ROUTER_USER),
+        secret(ACME_KEY, acme_keys, ROUTER_USER),
         unit_file(
             ROUTER_UNIT,
             unit::ours(include_str!(
@@ -43,6 +52,7 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
             )),
         ),
     ];
+    files.extend(trusted_cas().map(|it| File { live: true, ..it }));
     files.extend(platform.uploads("router", ROUTER_USER));
     // The binary comes from the bundle, and may be too old for the flag.
     let upgrade = r#"! systemctl is-active --quiet "$0" || "$1" upgrade $("$1" upgrade --help | grep -om1 -e --if-needed) --pid "$(systemctl show --value --property=MainPID "$0")""#;
@@ -91,26 +101,12 @@ fn store(platform: &Platform) -> Value {
     if !platform.has_etcd {
         return json!("embedded");
     }
-    let mut endpoints = Vec::from_iter(
-        platform
-            .source
-            .spec
-            .edge
-            .masters
-            .iter()
-            .map(|it| format!("https://{}", at(it.address, ETCD_CLIENT))),
-    );
-    endpoints.sort();
-    etcd_store(&endpoints)
-}
-
-fn etcd_store(endpoints: &[String]) -> Value {
-    json!({"etcd": {
-        "endpoints": endpoints,
-        "ca": authority(Authority::Etcd),
-        "certificate": format!("{STORE_TLS}.crt"),
-        "key": format!("{STORE_TLS}.key"),
-    }})
+    let mut store = etcd_store(&etcd_endpoints(platform), STORE_TLS);
+    if platform.has_shared_broker() {
+        // Only etcd's root may, so the brokers do.
+        store["etcd"]["compaction"] = 0.into();
+    }
+    store
 }
 
 pub(super) fn store_config(platform: &Platform) -> String {
@@ -119,7 +115,7 @@ pub(super) fn store_config(platform: &Platform) -> String {
 
 /// As [`STORE_CONFIG`](super::STORE_CONFIG), for another etcd that has the same certificates.
 pub(crate) fn etcd_config(endpoint: &str) -> String {
-    config_with(&etcd_store(&[endpoint.to_owned()]))
+    config_with(&etcd_store(&[endpoint.to_owned()], STORE_TLS))
 }
 
 fn config_with(store: &Value) -> String {
@@ -130,10 +126,15 @@ fn config_with(store: &Value) -> String {
 
 /// The broker limits connections by source, and sees only the routers. So they limit each client.
 pub(super) fn broker_route(platform: &Platform) -> Component {
+    let brokers = platform
+        .brokers()
+        .filter(|it| platform.is_present(&it.name));
+    let mut endpoints = Vec::from_iter(brokers.map(|it| at(it.address, BROKER_PORT)));
+    endpoints.sort();
     let route = json!({
         "tenant": "platform",
         "upstreams": {"broker": {
-            "endpoints": [at(platform.broker.address, BROKER_PORT)],
+            "endpoints": endpoints,
             "tls": {"server_name": "localhost", "ca": authority(Authority::Cluster)},
         }},
         "routes": [{"host": format!("broker.{}", platform.source.spec.edge.dns.zone), "upstream": "broker", "client_connections": 32}],

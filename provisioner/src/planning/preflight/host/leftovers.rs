@@ -54,7 +54,7 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
     }
     if let Some(first) = setup.cni_configs.first()
         && first.as_str() < OWN_CNI_CONFIG
-        && host.seen.role.is_worker()
+        && host.view.runs_pods(host.seen.role)
     {
         wrong(
             host.installs("kubelet"),

@@ -34,7 +34,7 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
         overlaps(host, routes, wrong);
         let services = spec.networks.services;
         if is_new
-            && host.seen.role.is_worker()
+            && host.view.runs_pods(host.seen.role)
             && !routes.iter().any(|it| covers(&it.to, &services))
         {
             wrong(
@@ -47,7 +47,7 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
         }
     }
     if let Some(resolver) = setup.loopback_resolver
-        && host.seen.role.is_worker()
+        && host.view.runs_pods(host.seen.role)
         && spec.dns.name_servers.is_empty()
     {
         wrong(

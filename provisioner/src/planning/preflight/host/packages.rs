@@ -76,7 +76,7 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
             host.installs("registrar"),
             "it cannot verify the route registry",
         );
-    } else if host.seen.role.is_worker() && spec.image_pulls.ca.is_none() {
+    } else if host.view.runs_pods(host.seen.role) && spec.image_pulls.ca.is_none() {
         lacks(false, "it cannot pull images over HTTPS");
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use agent::sha256;
+use config::cluster::Host;
 use config::platform::FILES;
 use serde_json::{Value, json};
 
@@ -25,17 +26,22 @@ pub(crate) fn fields(source: &Source) -> Fields {
     let releases = spec.catalog.value.releases.iter().zip(&source.bundles);
     let release = |(it, bundle): (&config::broker::Release, &String)| json!({"name": it.version, "kubernetes": it.kubernetes, "bundle": bundle.rsplit('/').next()});
     catalog["releases"] = releases.map(release).collect();
-    let edge = spec
-        .edge
-        .masters
-        .iter()
-        .map(|it| json!({"name": it.name, "address": it.address}));
+    let hosts = |hosts: &[Host]| {
+        Vec::from_iter(
+            hosts
+                .iter()
+                .map(|it| json!({"name": it.name, "address": it.address})),
+        )
+    };
     let accounts = spec.accounts.iter().map(
         |it| json!({"name": it.name, "tenant": it.tenant, "locked": it.locked.then_some(true)}),
     );
     let firewall = &spec.edge.firewall;
     let file = json!({
-        "edge": Vec::from_iter(edge),
+        "edge": hosts(&spec.routers),
+        "internal": (spec.edge.masters != spec.routers).then(|| hosts(&spec.edge.masters)),
+        "backups": spec.backups.as_ref().map(|it| &it.fields),
+        "bundle": source.own_bundle.rsplit('/').next().filter(|_| source.bundles.last() != Some(&source.own_bundle)),
         "accounts": Vec::from_iter(accounts),
         "catalog": catalog,
         "broker": spec.broker.fields,

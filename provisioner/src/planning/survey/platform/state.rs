@@ -1,16 +1,13 @@
 //! Decides from the hosts' records where the store and the broker are, and refuses changes that would lose their data.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use agent::component::Shared;
 use agent::{layout, sha256};
 use anyhow::{Context as _, Result, bail, ensure};
-use config::platform::PlatformSpec;
-use registry_client::hex::to_hex;
-use registry_client::token::TokenKind;
 
 use crate::backup::platform::Header;
+use crate::model::plan::view::complete_keys;
 use crate::model::plan::{Seen, View};
 use crate::model::render::etcd;
 use crate::model::render::platform::{BROKER_UNIT, Platform, ROUTER_UNIT, Record, Source, Store};
@@ -38,15 +35,16 @@ fn record_of(seen: &Seen<'_>) -> Option<Record> {
 /// The platform that a record leads to.
 pub(crate) fn platform(view: &View<'_>, source: &Arc<Source>, record: Record) -> Platform {
     let hosts = &view.spec.masters;
-    let started = view
-        .hosts
-        .iter()
-        .find(|it| it.facts.has_own(BROKER_UNIT))
-        .map(|it| it.host);
+    let present = || {
+        view.masters()
+            .filter(|it| !record.absent.contains(&it.host.name))
+    };
+    let running = present().find(|it| it.facts.is_active(BROKER_UNIT));
+    let started = running.or_else(|| present().find(|it| it.facts.has_own(BROKER_UNIT)));
     let broker = hosts
         .iter()
         .find(|it| Some(&it.name) == record.broker.as_ref())
-        .or(started)
+        .or(started.or_else(|| present().next()).map(|it| it.host))
         .unwrap_or(&hosts[0]);
     // A router that leaves serves until it is drained.
     let serving = view
@@ -55,11 +53,13 @@ pub(crate) fn platform(view: &View<'_>, source: &Arc<Source>, record: Record) ->
         .filter(|it| record.routers.contains(&it.address));
     Platform {
         source: Arc::clone(source),
-        has_etcd: hosts.len() > 1
+        has_etcd: view.spec.hosts().count() > 1
             || record.store == Some(Store::Etcd)
             || view.hosts.iter().any(|it| it.facts.has_own(etcd::UNIT)),
         broker: broker.clone(),
-        routers: hosts
+        routers: source
+            .spec
+            .routers
             .iter()
             .cloned()
             .chain(serving)
@@ -81,6 +81,8 @@ pub(crate) fn starting_record(
         (None, Some(it)) => Record {
             store: None,
             broker: None,
+            has_shared_broker: false,
+            absent: [].into(),
             routers: [].into(),
             is_restoring: true,
             generation: next_generation(view, &it.record),
@@ -97,15 +99,29 @@ pub(crate) fn starting_record(
         "`zone` is {zone}, but the platform was created with {}, and it cannot be changed",
         record.zone
     );
-    check_hosts(view, &record)?;
-    let has_data = |name: &String| match view.hosts.iter().find(|it| it.host.name == *name) {
-        Some(seen) => seen.facts.answer(BROKER_DATA).is_some(),
-        None => view.hosts_to_reset().iter().any(|it| it.name == *name),
+    check_hosts(view, source, &record)?;
+    ensure!(
+        source.has_replication || !record.has_shared_broker,
+        "the brokers' records are in etcd, and the platform's bundle is too old for that: set `bundle` to a new one"
+    );
+    if !record.absent.is_empty() {
+        // A host that was left out may have missed a rotation.
+        let mut present = view
+            .hosts
+            .iter()
+            .filter(|it| !record.absent.contains(&it.host.name));
+        view.known.shared = present
+            .find_map(|it| complete_keys(it.facts))
+            .unwrap_or_default();
+    }
+    let has_data = |name: &String| {
+        let mut hosts = view.hosts.iter();
+        hosts.any(|it| it.host.name == *name && it.facts.answer(BROKER_DATA).is_some())
     };
-    let is_broker_lost = record
-        .broker
-        .as_ref()
-        .map_or(record.is_restoring, |it| !has_data(it));
+    let is_broker_lost = match &record.broker {
+        Some(name) => !has_data(name),
+        None => record.is_restoring && !record.has_shared_broker,
+    };
     let Some(backup) = backup else {
         ensure!(
             !is_broker_lost,
@@ -118,7 +134,12 @@ pub(crate) fn starting_record(
         return Ok(record);
     };
     ensure!(
-        backup.record.backup_key == record.backup_key,
+        backup
+            .record
+            .backup_key
+            .lines()
+            .any(|it| it.starts_with("AGE-") && record.backup_key.contains(it))
+            || backup.record.backup_key == record.backup_key,
         "the edge hosts belong to another platform than the backup: restore it on new hosts"
     );
     ensure!(
@@ -131,7 +152,7 @@ pub(crate) fn starting_record(
             if it.broker.take().is_some() {
                 it.generation = next_generation(view, it);
             }
-            it.is_restoring = true;
+            (it.is_restoring, it.has_shared_broker) = (true, false);
         });
     }
     let sums = Shared::ALL.map(|it| Some((it, sha256::of(backup.keys.get(layout::shared(it))?))));
@@ -161,31 +182,46 @@ pub(crate) fn check_bundles(backup: &Header, source: &Source) -> Result<()> {
     Ok(())
 }
 
-fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
+fn check_hosts(view: &View<'_>, source: &Source, record: &Record) -> Result<()> {
     if let Some(name) = view
         .abandoned
         .iter()
-        .find(|name| view.spec.masters.iter().any(|it| it.name == **name))
+        .find(|name| view.spec.hosts().any(|it| it.1.name == **name))
     {
-        bail!("{name} is still in `edge`: remove it there to abandon it");
+        bail!("{name} is still in the file: remove it there to abandon it");
     }
     for old in view.cluster.records.iter().flat_map(|it| &it.hosts) {
         ensure!(
             view.spec
-                .masters
-                .iter()
-                .all(|it| it.address != old.address || it.name == old.name),
-            "the edge host at {} is named {}, and cannot be renamed: restore that name",
+                .hosts()
+                .all(|(_, it)| it.address != old.address || it.name == old.name),
+            "the host at {} is named {}, and cannot be renamed: restore that name",
             old.address,
             old.name
         );
     }
     for seen in &view.hosts {
         let name = &seen.host.name;
-        let was_broker = record_of(seen).is_some_and(|it| it.broker.as_ref() == Some(name));
+        let own =
+            record_of(seen).filter(|it| it.broker.as_ref() == Some(name) && !it.has_shared_broker);
         ensure!(
-            !was_broker || record.broker.as_ref().is_none_or(|it| it == name),
-            "{name} still has a broker that was replaced: remove the host from `edge`, or reinstall it"
+            own.is_none() || !record.has_broker() || record.broker.as_ref() == Some(name),
+            "{name} still has a broker that was replaced: remove the host from the file, or reinstall it"
+        );
+        ensure!(
+            !seen.facts.has_own(ROUTER_UNIT)
+                || source.spec.routers.iter().any(|it| it.name == *name),
+            "{name} has a router, and cannot become an internal host without one: keep it in `edge`, or remove it from both lists"
+        );
+    }
+    let leaving = view.hosts_to_reset();
+    if let Some(host) = leaving
+        .iter()
+        .find(|it| Some(&it.name) == record.broker.as_ref())
+    {
+        bail!(
+            "{} has the only copy of the broker's records: keep it until the file has several hosts and a new bundle, and apply",
+            host.name
         );
     }
     if let Some(moved) = view.moving.first() {
@@ -202,12 +238,16 @@ fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
         );
     }
     let is_new = |address| !record.routers.is_empty() && !record.routers.contains(address);
-    if let Some((new, old)) = view
+    if let Some((new, old)) = source
         .spec
-        .masters
+        .routers
         .iter()
         .find(|it| is_new(&it.address))
-        .zip(view.hosts_to_reset().first())
+        .zip(
+            leaving
+                .iter()
+                .find(|it| record.routers.contains(&it.address)),
+        )
     {
         bail!(
             "{0} is added and {1} removed at the same time: add {0} first and update DNS, or use `--abandon {1}` if that host is lost",
@@ -216,54 +256,4 @@ fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Generates the secrets that a record lacks, and locks removed accounts. `used`: those that have clusters, if that is known.
-pub(crate) fn complete_secrets(
-    record: &mut Record,
-    spec: &PlatformSpec,
-    used: Option<&BTreeSet<&str>>,
-    backup_key: impl FnOnce() -> String,
-) {
-    if record.operator_token.is_empty() {
-        record.operator_token = format!(
-            "{}{}_{}",
-            TokenKind::Operator.prefix(),
-            random::<8>(),
-            random::<32>()
-        );
-        (record.acme_key, record.backup_key) = (random::<32>(), backup_key());
-    }
-    let is_listed = |name: &String| spec.accounts.iter().any(|it| it.name == *name);
-    let removed = Vec::from_iter(record.passwords.keys().filter(|it| !is_listed(it)).cloned());
-    // Only when the broker restarts anyway.
-    if let Some(used) = used.filter(|_| !removed.is_empty()) {
-        record
-            .former_accounts
-            .retain(|it| used.contains(it.as_str()));
-    }
-    record.former_accounts.extend(removed);
-    record.former_accounts.retain(|it| !is_listed(it));
-    let has_locked = !record.former_accounts.is_empty() || spec.accounts.iter().any(|it| it.locked);
-    if has_locked && record.locked_password.is_empty() {
-        record.locked_password = random::<24>();
-    }
-    let password = |name| {
-        record
-            .passwords
-            .get(name)
-            .cloned()
-            .unwrap_or_else(random::<24>)
-    };
-    record.passwords = spec
-        .accounts
-        .iter()
-        .map(|it| (it.name.clone(), password(&it.name)))
-        .collect();
-}
-
-fn random<const BYTES: usize>() -> String {
-    let mut bytes = [0; BYTES];
-    aws_lc_rs::rand::fill(&mut bytes).expect("AWS-LC aborts if the system has no random numbers");
-    to_hex(&bytes)
 }

@@ -24,6 +24,9 @@ struct World {
     backup: Option<Record>,
     /// Whether the clusters have got the routers of the current file.
     is_rolled_out: bool,
+    /// Whether etcd has the broker's records.
+    has_shared_records: bool,
+    rotate: Vec<secrets::Secret>,
 }
 
 fn source(hosts: &[u8]) -> Arc<Source> {
@@ -40,23 +43,32 @@ fn source(hosts: &[u8]) -> Arc<Source> {
     source_of(&text)
 }
 
+/// With the bundle of 0.2.0.
+fn released(hosts: &[u8]) -> Arc<Source> {
+    let mut source = source(hosts);
+    Arc::get_mut(&mut source).unwrap().has_replication = false;
+    source
+}
+
 pub(super) fn source_of(text: &str) -> Arc<Source> {
     let spec = PlatformSpec::parse(text, Path::new("platform.yaml")).unwrap();
     Arc::new(Source {
         spec,
         files: BTreeMap::new(),
         bundles: vec![format!("{BUNDLES}/1")],
+        own_bundle: format!("{BUNDLES}/1"),
         bundle_files: BTreeMap::new(),
         router_ca: String::new(),
         has_generation: true,
         has_unbind: true,
+        has_replication: true,
     })
 }
 
 impl World {
-    fn with(hosts: &[u8]) -> Self {
+    fn with(source: &Arc<Source>) -> Self {
         let mut world = Self::default();
-        world.apply(&source(hosts), usize::MAX).unwrap();
+        world.apply(source, usize::MAX).unwrap();
         Self {
             is_rolled_out: false,
             ..world
@@ -70,7 +82,7 @@ impl World {
     /// Runs so many steps of one round, and returns whether those were all.
     fn apply(&mut self, source: &Arc<Source>, count: usize) -> Result<bool> {
         let spec = &source.spec.edge;
-        for host in &spec.masters {
+        for (_, host) in spec.hosts() {
             self.facts.entry(host.name.clone()).or_default();
         }
         let (facts, stack) = (
@@ -92,9 +104,12 @@ impl World {
             bundles: BTreeMap::new(),
         });
         let mut record = state::starting_record(&mut view, source, header.as_ref())?;
-        record.change(|it| state::complete_secrets(it, &source.spec, None, || "key".to_owned()));
+        record.change(|it| secrets::complete_secrets(it, &source.spec, None, || "key".to_owned()));
+        for secret in std::mem::take(&mut self.rotate) {
+            record.change(|it| secrets::replace(it, secret, String::new).unwrap());
+        }
         view.platform = Some(state::platform(&view, source, record));
-        view.extras.backup = header.map(|_| PlatformBackup {
+        view.extras.backup = header.map(|_| PlatformBackup::File {
             file: "file".into(),
             identity: "key".into(),
         });
@@ -131,6 +146,16 @@ impl World {
                 );
                 difference::make(component, change, known, facts);
                 if component.unit == Some(BROKER_UNIT) {
+                    let record: Record =
+                        serde_json::from_str(facts.answer(Record::PATH).unwrap()).unwrap();
+                    let is_shared = component.files.iter().any(|it| matches!(&it.content, Content::Text(it) if it.contains("replication:")));
+                    assert!(
+                        !is_shared
+                            || self.has_shared_records
+                            || record.broker.is_none() && !record.is_restoring,
+                        "a broker starts on an empty etcd"
+                    );
+                    self.has_shared_records |= is_shared;
                     has_data(facts);
                 }
                 for file in &change.write {
@@ -144,6 +169,12 @@ impl World {
                         }
                         "gatehouse/broker.yaml" => drop(BrokerConfig::parse(text, path).unwrap()),
                         "gatehouse/plans.yaml" => drop(PlansFile::parse(text, path).unwrap()),
+                        "gatehouse/pool.yaml" => {
+                            drop(config::pool::PoolFile::parse(text, path).unwrap())
+                        }
+                        "nodeguard/nodeguard.yaml" if step.host.starts_with('i') => {
+                            assert!(!text.contains("443") && !text.contains("8444"))
+                        }
                         "nodeguard/nodeguard.yaml" => {
                             let guard = GuardConfig::parse(text, path).unwrap();
                             assert_eq!(guard.role, config::guard::Role::Edge);
@@ -187,7 +218,7 @@ impl World {
             Action::Platform(Change::RollOut { .. }) => self.is_rolled_out = true,
             Action::Platform(
                 Change::RestoreBroker { .. }
-                | Change::Fetch(..)
+                | Change::MigrateBroker { .. }
                 | Change::Unpack(_)
                 | Change::MigrateRegistry,
             ) => {
@@ -196,6 +227,10 @@ impl World {
                     "{} while the broker runs",
                     step.what
                 );
+                self.has_shared_records |= matches!(
+                    step.action,
+                    Action::Platform(Change::MigrateBroker { .. } | Change::RestoreBroker { .. })
+                );
                 has_data(facts);
             }
             Action::Platform(Change::RestoreRegistry) => {
@@ -203,18 +238,25 @@ impl World {
             }
             _ => {}
         }
+        let brokers = self.facts.values().filter(|it| it.is_active(BROKER_UNIT));
         assert!(
-            self.facts
-                .values()
-                .filter(|it| it.is_active(BROKER_UNIT))
-                .count()
-                < 2,
-            "two brokers"
+            brokers.count() < 2 || self.has_shared_records,
+            "two brokers with their own stores"
         );
+        self.assert_tokens_are_accepted();
     }
 
-    /// Stops after each step in turn and runs again. The secrets must stay, and the broker end up on this host.
-    fn assert_resumes(&self, hosts: &[u8], before: &Record, broker: &str) {
+    /// Every router accepts the token of every broker.
+    fn assert_tokens_are_accepted(&self) {
+        let texts = |path| self.facts.values().filter_map(move |it| it.answer(path));
+        for token in texts("/etc/gatehouse/secrets/broker.token") {
+            let id = token.split('_').nth(1).unwrap();
+            assert!(texts("/etc/gatehouse/secrets/operators.tokens").all(|it| it.contains(id)));
+        }
+    }
+
+    /// Stops after each step in turn and runs again. The secrets must stay, and every host run a broker.
+    fn assert_resumes(&self, hosts: &[u8], before: &Record) {
         let source = source(hosts);
         for count in 0.. {
             let mut world = self.clone();
@@ -227,17 +269,18 @@ impl World {
                 world.backup = None;
                 world.apply(&source, usize::MAX).unwrap();
             }
-            for record in hosts.iter().map(|it| world.record(&format!("e{it}"))) {
+            for host in hosts.iter().map(|it| format!("e{it}")) {
+                let record = world.record(&host);
+                assert!(record.passwords == before.passwords && !record.is_restoring);
                 assert!(
-                    record.passwords == before.passwords
-                        && record.broker.as_deref() == Some(broker)
-                        && !record.is_restoring
+                    record.has_shared_broker == (hosts.len() > 1)
+                        && record.has_shared_broker == record.broker.is_none()
+                );
+                assert!(
+                    world.facts[&host].is_active(BROKER_UNIT),
+                    "after {count} steps"
                 );
             }
-            assert!(
-                world.facts[broker].is_active(BROKER_UNIT),
-                "after {count} steps"
-            );
             if is_last {
                 break;
             }
@@ -251,14 +294,84 @@ impl World {
 
 #[test]
 fn a_new_router_is_closed_until_the_clusters_admit_it() {
-    let world = World::with(&[2]);
-    world.assert_resumes(&[1, 2], &world.record("e2"), "e2");
+    let world = World::with(&source(&[2]));
+    world.assert_resumes(&[1, 2], &world.record("e2"));
 }
 
 #[test]
-fn the_broker_moves_off_a_removed_host() {
-    let mut world = World::with(&[1, 2, 3]);
-    world.assert_resumes(&[2, 3], &world.record("e1"), "e2");
+fn a_released_platform_gets_a_broker_on_each_host_and_cannot_go_back() {
+    let mut world = World::with(&released(&[1, 2, 3]));
+    world.is_rolled_out = true;
+    assert!(
+        world
+            .refusal(&[2, 3])
+            .contains("e1 has the only copy of the broker's records")
+    );
+    world.assert_resumes(&[1, 2, 3], &world.record("e1"));
+    world.apply(&source(&[1, 2, 3]), usize::MAX).unwrap();
+    let error = world.apply(&released(&[1, 2, 3]), 0).unwrap_err();
+    assert!(error.to_string().contains("too old"));
+}
+
+#[test]
+fn a_token_is_replaced_without_a_moment_in_which_a_broker_is_rejected() {
+    let (source, before) = (source(&[1, 2, 3]), World::with(&source(&[1, 2, 3])));
+    let old = before.record("e1").operator_token;
+    for count in 1.. {
+        let mut world = before.clone();
+        world.rotate = vec![secrets::Secret::Token, secrets::Secret::AcmeKey];
+        let is_last = world.apply(&source, count).unwrap();
+        world.apply(&source, usize::MAX).unwrap();
+        for facts in world.facts.values() {
+            let accepted = facts
+                .answer("/etc/gatehouse/secrets/operators.tokens")
+                .unwrap();
+            assert!(
+                !accepted.contains(old.split('_').nth(1).unwrap()),
+                "after {count} steps"
+            );
+        }
+        if is_last {
+            break;
+        }
+    }
+}
+
+#[test]
+fn with_internal_hosts_no_edge_host_has_a_key_to_the_clusters() {
+    let text = include_str!("../../../../../config/examples/platform.yaml").replace("edge-1", "e1");
+    let more = "firewall: {expose: [{protocol: 89, from: [10.0.8.0/24]}], internal_devices: [br-*]}\ninternal: [{name: i1, address: 10.0.1.1}]\n";
+    let world = World::with(&source_of(&(text + more)));
+    let (edge, record) = (&world.facts["e1"], world.record("i1"));
+    assert!(
+        edge.is_active(ROUTER_UNIT)
+            && !edge.is_active(BROKER_UNIT)
+            && !edge.is_active("etcd.service")
+    );
+    assert!(world.facts["i1"].is_active(BROKER_UNIT) && !world.facts["i1"].is_active(ROUTER_UNIT));
+    assert!(
+        edge.commands
+            .values()
+            .all(|it| !it.stdout.contains(&record.operator_token)
+                && !it.stdout.contains(&record.passwords["admin"]))
+    );
+    let keys = Vec::from_iter(
+        edge.files
+            .keys()
+            .filter(|it| it.contains("ssh") || Path::new(it).extension() == Some("key".as_ref())),
+    );
+    assert_eq!(keys, ["/etc/gatehouse/secrets/acme.key"]);
+}
+
+#[test]
+fn any_host_can_be_removed_or_lost() {
+    let mut world = World::with(&source(&[1, 2, 3]));
+    let record = world.record("e1");
+    world.assert_resumes(&[2, 3], &record);
+    let mut lost = world.clone();
+    lost.facts.remove("e1");
+    lost.abandoned.insert("e1".to_owned());
+    lost.assert_resumes(&[2, 3], &record);
     assert!(world.refusal(&[2, 3, 4]).contains("add e4 first"));
 
     let mut renamed = source(&[1, 2, 3]);
@@ -274,14 +387,14 @@ fn the_broker_moves_off_a_removed_host() {
 
 #[test]
 fn lost_data_is_never_replaced_by_an_empty_store() {
-    let mut world = World::with(&[1, 2, 3]);
+    let mut world = World::with(&released(&[1, 2, 3]));
     let record = world.record("e1");
     let lost = world.facts.remove("e1").unwrap();
     assert!(world.refusal(&[1, 2, 3]).contains("platform restore"));
     world.abandoned.insert("e1".to_owned());
     assert!(world.refusal(&[2, 3]).contains("platform restore"));
     world.backup = Some(record.clone());
-    world.assert_resumes(&[2, 3], &record, "e2");
+    world.assert_resumes(&[2, 3], &record);
 
     world.apply(&source(&[2, 3]), usize::MAX).unwrap();
     world.facts.insert("e1".to_owned(), lost);
@@ -292,7 +405,7 @@ fn lost_data_is_never_replaced_by_an_empty_store() {
         backup: Some(record.clone()),
         ..World::default()
     };
-    bare.assert_resumes(&[4], &record, "e4");
+    bare.assert_resumes(&[4], &record);
     bare.apply(&source(&[4]), 5).unwrap();
     bare.backup = None;
     assert!(bare.refusal(&[4]).contains("platform restore"));

@@ -10,7 +10,7 @@ use proptest::sample::subsequence;
 
 use super::*;
 use crate::model::render::platform::{Platform, broker};
-use crate::planning::survey::platform::state::complete_secrets;
+use crate::planning::survey::platform::secrets::complete_secrets;
 use crate::planning::survey::platform::tests::source_of;
 
 const FILE: &str = "zone: k8s.example.org
@@ -100,7 +100,7 @@ proptest! {
                 has_etcd: false,
                 routers: BTreeMap::new(),
             };
-            let files = broker::component(&platform).files;
+            let files = broker::component(&platform, &platform.broker).files;
             let file = |path: &str| match files.iter().find(|it| it.path == path).map(|it| &it.content) {
                 Some(Content::Text(text)) => text.clone(),
                 _ => panic!("{path} is missing"),

@@ -1,0 +1,320 @@
+//! The steps of the brokers: their files, their data, and their access to the pool's hosts.
+
+use std::collections::BTreeMap;
+
+use agent::component::Component;
+use agent::edge::{KNOWN_HOSTS, serial_of};
+use config::cluster::Host;
+
+use super::{BROKER_FILES, CLOSING, Change, Phase, Planner, is_bundle_damaged, pool};
+use crate::model::bundle::MANIFEST;
+use crate::model::plan::{Action, Seen, Step};
+use crate::model::render::platform::BROKER_UNIT;
+
+const PHASE: Phase = Phase::named("broker", &["broker"]);
+
+impl<'a> Planner<'a> {
+    pub(super) fn brokers(&mut self) {
+        let (platform, mut hosts) = (self.platform(), self.broker_hosts());
+        let Some(first) = hosts
+            .iter()
+            .find(|it| it.host.name == platform.broker.name)
+            .copied()
+        else {
+            return;
+        };
+        for seen in &hosts {
+            self.bundles(seen);
+            self.retained_files(seen, &hosts);
+        }
+        self.ssh_keys();
+        let (record, is_shared) = (&platform.record, platform.has_shared_broker());
+        let is_restoring = record.is_restoring && !record.has_broker();
+        if is_restoring {
+            self.restore(&first);
+        } else {
+            self.known_hosts(&hosts);
+        }
+        if is_shared && record.broker.is_some() {
+            self.migrate(&first);
+        }
+        if !is_restoring {
+            self.switch_ssh_key();
+        }
+        self.everywhere(&Phase::named(PHASE.name, &["broker fence"]));
+        // A broker that has data starts first. The leader restarts last, so that its tasks move only once.
+        let leader = self.view.extras.leader.clone();
+        hosts.sort_by_key(|it| {
+            (
+                Some(&it.host.name) == leader.as_ref(),
+                it.host.name != first.host.name,
+            )
+        });
+        for seen in &hosts {
+            self.plan.components(&PHASE, &self.view, seen);
+            self.record_store();
+        }
+        let without = self.view.extras.without.clone();
+        self.record(PHASE.name, |it| it.absent = without);
+        if self.platform().record.absent != record.absent {
+            // Their list of routers has changed.
+            hosts
+                .iter()
+                .for_each(|it| self.plan.components(&PHASE, &self.view, it));
+        }
+        self.everywhere(&Phase::named(PHASE.name, &["broker route"]));
+        self.everywhere(&Phase::named("backups", &["off-site backups"]));
+    }
+
+    /// A broker that leaves may have the only copy of a backup.
+    pub(super) fn departing_brokers(&mut self) {
+        let leaving = self.view.hosts_to_reset();
+        let was_broker = |host: &&Host| {
+            self.view
+                .leaving
+                .iter()
+                .any(|it| it.name == host.name && it.role.is_master())
+        };
+        let leaving = Vec::from_iter(leaving.iter().filter(was_broker));
+        if leaving.is_empty() || !self.platform().has_shared_broker() {
+            return;
+        }
+        let (what, reason) = (
+            "wait until a broker that stays has all backups",
+            "another is being removed",
+        );
+        self.step(
+            "departures",
+            what,
+            reason,
+            Change::AwaitReplica(self.broker_names()),
+        );
+        for host in leaving {
+            let (what, reason) = ("stop its broker", "it is not in the platform file");
+            self.plan.steps.push(Step::new(
+                "departures",
+                &host.name,
+                what,
+                reason,
+                Action::Stop(BROKER_UNIT),
+            ));
+        }
+    }
+
+    pub(super) fn reinstalled_hosts(&mut self) {
+        for host in pool::hosts(&self.platform().source.spec) {
+            if self.view.extras.reinstalled.contains(&host.name) {
+                let what = format!("set up SSH to the pool's {} again", host.name);
+                self.enrol(
+                    CLOSING,
+                    &what,
+                    "it rejects the broker's key, or needs another host key",
+                    host,
+                );
+            }
+        }
+    }
+
+    pub(super) fn ssh_keys(&mut self) {
+        self.everywhere(&Phase::named(PHASE.name, &["broker SSH key"]));
+    }
+
+    fn broker_hosts(&self) -> Vec<Seen<'a>> {
+        let platform = self.platform();
+        let is_broker = |seen: &&Seen<'_>| platform.brokers().any(|it| it.name == seen.host.name);
+        self.view.hosts.iter().filter(is_broker).copied().collect()
+    }
+
+    fn broker_names(&self) -> Vec<String> {
+        self.broker_hosts()
+            .iter()
+            .map(|it| it.host.name.clone())
+            .collect()
+    }
+
+    fn step_on(&mut self, seen: &Seen<'_>, what: &str, reason: &str, change: Change) {
+        self.plan.steps.push(Step::new(
+            PHASE.name,
+            &seen.host.name,
+            what,
+            reason,
+            Action::Platform(change),
+        ));
+    }
+
+    fn bundles(&mut self, seen: &Seen<'_>) {
+        let source = self.platform().source;
+        let releases = source
+            .spec
+            .catalog
+            .value
+            .releases
+            .iter()
+            .zip(&source.bundles);
+        let releases =
+            releases.map(|(it, directory)| (it.version.to_string(), &it.bundle, directory));
+        let own = (
+            "the platform".to_owned(),
+            &source.spec.bundle,
+            &source.own_bundle,
+        );
+        for (name, bundle, directory) in
+            releases.chain((!source.bundles.contains(own.2)).then_some(own))
+        {
+            if !seen
+                .facts
+                .files
+                .contains_key(&format!("{directory}/{MANIFEST}"))
+                || is_bundle_damaged(seen.facts, directory)
+            {
+                let what = format!("upload the bundle of {name}");
+                let change = Change::Bundle(bundle.clone(), directory.clone());
+                self.step_on(seen, &what, "the broker does not have it", change);
+            }
+        }
+    }
+
+    /// Bundles and files that the platform file no longer names stay, because the records of clusters may.
+    fn retained_files(&mut self, seen: &Seen<'a>, hosts: &[Seen<'a>]) {
+        let source = self.platform().source;
+        let paths = |seen: &Seen<'a>| {
+            let lines = seen.facts.answer(BROKER_FILES).unwrap_or_default().lines();
+            lines.map(|it| it.trim_end_matches(MANIFEST).trim_end_matches('/'))
+        };
+        let mut holders = BTreeMap::new();
+        for holder in hosts {
+            holders.extend(paths(holder).map(|it| (it, &holder.host.name)));
+        }
+        let is_current = |path: &str| {
+            let mut current = source.bundle_files.keys().chain(source.files.keys());
+            current.any(|it| std::path::Path::new(it).starts_with(path))
+        };
+        for (path, from) in holders {
+            if !is_current(path) && paths(seen).all(|it| it != path) {
+                let change = Change::Copy {
+                    from: from.clone(),
+                    path: path.to_owned(),
+                };
+                self.step_on(
+                    seen,
+                    &format!("copy {path} from {from}"),
+                    "clusters may still use it",
+                    change,
+                );
+            }
+        }
+    }
+
+    fn known_hosts(&mut self, hosts: &[Seen<'_>]) {
+        let newest = pool::known_hosts(&self.view).to_owned();
+        for seen in hosts {
+            if serial_of(seen.facts.answer(KNOWN_HOSTS).unwrap_or_default()) < serial_of(&newest) {
+                let change = Change::KnownHosts(newest.clone());
+                self.step_on(
+                    seen,
+                    "update the pool's host keys",
+                    "another broker has newer ones",
+                    change,
+                );
+            }
+        }
+        for host in pool::to_enrol(&self.platform().source.spec, &newest) {
+            let what = format!("set up SSH to the pool's {}", host.name);
+            self.enrol(
+                PHASE.name,
+                &what,
+                "the broker does not know that host",
+                host,
+            );
+        }
+    }
+
+    fn enrol(&mut self, phase: &'static str, what: &str, reason: &str, target: Host) {
+        let key = self
+            .platform()
+            .record
+            .ssh_key
+            .map(|it| it.public)
+            .unwrap_or_default();
+        let brokers = self.broker_names();
+        self.step(
+            phase,
+            what,
+            reason,
+            Change::Enrol {
+                target,
+                brokers,
+                key,
+            },
+        );
+    }
+
+    fn restore(&mut self, seen: &Seen<'_>) {
+        let platform = self.platform();
+        let (is_shared, has_pool) = (
+            platform.has_shared_broker(),
+            platform.source.spec.pool.is_some(),
+        );
+        self.configure(seen);
+        self.step_on(
+            seen,
+            "fill the broker's store",
+            "it is restored from the backup",
+            Change::RestoreBroker {
+                is_shared,
+                has_pool,
+            },
+        );
+        if has_pool && platform.source.has_replication {
+            let change = Change::AskHosts(pool::logins(&platform.source.spec));
+            self.step_on(
+                seen,
+                "ask the pool's hosts who uses them",
+                "the backup knows nothing of later orders",
+                change,
+            );
+        }
+        self.record_store();
+    }
+
+    /// The record comes first, so that no later run starts a broker on the old files.
+    fn migrate(&mut self, seen: &Seen<'_>) {
+        let reason = "several brokers share them";
+        self.record(PHASE.name, |it| it.has_shared_broker = true);
+        self.stop_broker(
+            PHASE.name,
+            &seen.host.name,
+            "its records must not change while they are copied",
+        );
+        self.configure(seen);
+        let has_pool = self.platform().source.spec.pool.is_some();
+        self.step_on(
+            seen,
+            "move the broker's records to etcd",
+            reason,
+            Change::MigrateBroker { has_pool },
+        );
+        self.record_store();
+    }
+
+    /// Writes a broker's files, and does not start it.
+    fn configure(&mut self, seen: &Seen<'_>) {
+        for component in PHASE.components(&self.view.context(seen)) {
+            let files = Component {
+                unit: None,
+                ready: None,
+                ..component
+            };
+            self.plan.component(&PHASE, &self.view, seen, files);
+        }
+    }
+
+    fn record_store(&mut self) {
+        let platform = self.platform();
+        let is_shared = platform.has_shared_broker();
+        let holder = (!is_shared).then_some(platform.broker.name);
+        self.record(PHASE.name, |it| {
+            (it.broker, it.has_shared_broker) = (holder, is_shared)
+        });
+    }
+}

@@ -1,0 +1,88 @@
+//! The steps that replace secrets. They follow from the record, so any `apply` finishes an interrupted rotation.
+
+use super::{CLOSING, Change, Planner, pool};
+use crate::model::render::platform::Rotation;
+use crate::model::render::platform::broker::ssh_keys;
+
+const PHASE: &str = "secrets";
+/// An ACME key must decrypt until every certificate has been renewed.
+const MAX_ACME_KEYS: usize = 8;
+
+impl Planner<'_> {
+    /// Runs when all routers accept the new token and the new ACME key, and all brokers have that token.
+    pub(super) fn retire_secrets(&mut self) {
+        let before = self.platform().record;
+        self.record(PHASE, |it| {
+            it.rotation.former_tokens.clear();
+            if let Some(next) = it.rotation.next_acme_key.take() {
+                let keys = std::iter::once(&*next).chain(it.acme_key.lines());
+                it.acme_key = Vec::from_iter(keys.take(MAX_ACME_KEYS)).join("\n");
+            }
+        });
+        if self.platform().record != before {
+            self.routers();
+        }
+    }
+
+    pub(super) fn switch_ssh_key(&mut self) {
+        let Some(next) = self.platform().record.rotation.next_ssh_key else {
+            return;
+        };
+        self.change_keys(
+            PHASE,
+            "add the new SSH key to the pool's hosts",
+            next.public.clone(),
+            Vec::new(),
+        );
+        self.record(PHASE, |it| {
+            let (rotation, old) = (&mut it.rotation, it.ssh_key.replace(next));
+            rotation.former_ssh_keys.splice(0..0, old);
+            rotation
+                .former_ssh_keys
+                .truncate(Rotation::MAX_FORMER_SSH_KEYS);
+            (rotation.next_ssh_key, rotation.is_revoking_ssh_keys) = (None, true);
+        });
+        self.ssh_keys();
+    }
+
+    pub(super) fn revoke_ssh_keys(&mut self) {
+        let record = self.platform().record;
+        let Some(current) = record
+            .ssh_key
+            .filter(|_| record.rotation.is_revoking_ssh_keys)
+        else {
+            return;
+        };
+        let former = record
+            .rotation
+            .former_ssh_keys
+            .into_iter()
+            .map(|it| it.public);
+        self.change_keys(
+            CLOSING,
+            "remove the old SSH key from the pool's hosts",
+            current.public,
+            former.collect(),
+        );
+        self.record(CLOSING, |it| it.rotation.is_revoking_ssh_keys = false);
+    }
+
+    fn change_keys(&mut self, phase: &'static str, what: &str, add: String, remove: Vec<String>) {
+        let platform = self.platform();
+        let mut logins = pool::logins(&platform.source.spec);
+        logins.retain(|_, it| it.identities.is_empty());
+        for login in logins.values_mut() {
+            login.identities = ssh_keys(&platform.record).map(|it| it.0).collect();
+        }
+        self.step(
+            phase,
+            what,
+            "the broker's key is being replaced",
+            Change::AuthorizedKeys {
+                logins,
+                add,
+                remove,
+            },
+        );
+    }
+}
