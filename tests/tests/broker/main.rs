@@ -9,6 +9,7 @@ mod lifecycle;
 mod maintenance;
 mod platform;
 mod pool;
+mod replication;
 mod safety;
 mod several;
 mod store;

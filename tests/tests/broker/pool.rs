@@ -347,3 +347,59 @@ fn an_unused_host_is_freed_and_chosen_last_and_an_unfit_one_is_quarantined() {
     pool.assert_exhausted();
     assert!(pool.runs().is_empty());
 }
+
+#[test]
+fn leases_move_to_etcd_and_two_machines_never_lease_one_host() {
+    let site = crate::several::Site::new();
+    // More hosts than one transaction holds.
+    let first = Pool::new(200, json!({}));
+    let leased = first.call("acquire", "a", "small");
+    let second = Pool::new(200, site.settings());
+    fs::copy(second.path("pool.yaml"), first.path("pool.yaml")).unwrap();
+    first.fail(&["status"], "", 1, "pool migrate");
+    first.succeed(&["migrate"], "");
+    assert_eq!(second.call("acquire", "a", "small"), leased);
+
+    let acquire = |pool: &Pool, node: String| {
+        let attempts = (0..50).map(|_| pool.run(&["acquire"], &request(&node, "small")));
+        let output = attempts.into_iter().find(|it| it.status.success()).unwrap();
+        serde_json::from_str::<Value>(&output.stdout).unwrap()["id"].to_string()
+    };
+    let hosts = thread::scope(|scope| {
+        let threads = [(&first, "x"), (&second, "y")].map(|(pool, prefix)| {
+            scope.spawn(move || {
+                Vec::from_iter((0..8).map(|it| acquire(pool, format!("{prefix}{it}"))))
+            })
+        });
+        BTreeSet::from_iter(threads.into_iter().flat_map(|it| it.join().unwrap()))
+    });
+    assert_eq!(hosts.len(), 16);
+
+    // A backup is a file of leases.
+    second.succeed(&["backup", "copy"], "");
+    let restored = Pool::new(200, json!({}));
+    fs::create_dir(restored.path("state")).unwrap();
+    fs::copy(second.path("copy"), restored.path("state/leases.json")).unwrap();
+    assert_eq!(
+        restored.succeed(&["status"], ""),
+        first.succeed(&["status"], "")
+    );
+
+    // A machine that has used the leases does not take an empty etcd for a new pool.
+    let mut other = site.settings();
+    other["store"]["etcd"]["prefix"] = json!("/other/");
+    let emptied = Pool::new(200, other);
+    fs::copy(emptied.path("pool.yaml"), second.path("pool.yaml")).unwrap();
+    second.fail(&["acquire"], &request("b", "small"), 1, "missing from etcd");
+}
+
+#[test]
+fn a_quarantined_host_is_not_leased_and_a_leased_one_not_quarantined() {
+    let pool = Pool::new(1, json!({}));
+    pool.succeed(&["quarantine", "h1", "--reason", "a bad disk"], "");
+    assert_eq!(pool.status()["reason"], "a bad disk");
+    pool.assert_exhausted();
+    pool.succeed(&["mark-clean", "h1"], "");
+    pool.call("acquire", "a", "small");
+    pool.fail(&["quarantine", "h1"], "", 1, "is leased");
+}

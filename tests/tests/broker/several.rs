@@ -12,14 +12,14 @@ use crate::store::{fails, succeeds};
 
 const PREFIX: &str = "/gatehouse-broker/";
 
-struct Site {
+pub(crate) struct Site {
     etcd: Cluster,
-    world: Arc<World>,
+    pub(crate) world: Arc<World>,
     _place: (Claim, Folder),
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (claim, folder) = (Claim::new().unwrap(), Folder::new("etcd").unwrap());
         Self {
             etcd: Cluster::start(folder.path(), &[Place::at(&claim)]).unwrap(),
@@ -32,7 +32,7 @@ impl Site {
         Broker::start_in(Arc::clone(&self.world), self.settings())
     }
 
-    fn settings(&self) -> Value {
+    pub(crate) fn settings(&self) -> Value {
         let etcd = json!({
             "endpoints": self.etcd.endpoints(),
             "ca": self.etcd.ca(),
