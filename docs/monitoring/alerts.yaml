@@ -215,6 +215,21 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "A cluster has no recent backup. Run `provisioner fleet status {{ $labels.cluster }}`."}
+      - alert: PlatformBackupOverdue
+        expr: min(time() - gatehouse_broker_offsite_backup_timestamp_seconds - gatehouse_broker_offsite_backup_max_age_seconds) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "The platform has no recent backup on other storage. Run `provisioner platform status`."}
+      - alert: BrokerReplicaBehind
+        expr: min by (broker) (gatehouse_broker_replica_in_sync) == 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "The broker on {{ $labels.broker }} lacks backups, and cannot take over. Its log has the cause."}
+      - alert: BrokerPoolExhausted
+        expr: max(gatehouse_broker_pool_hosts{state="free"}) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "The pool has no free host, so orders and replacements fail. Run `provisioner pool status`."}
       - alert: BrokerClusterCertificateExpiring
         expr: min by (cluster, tenant) (gatehouse_broker_cluster_certificate_days) < 14
         labels: {severity: warning}

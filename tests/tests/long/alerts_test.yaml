@@ -50,6 +50,23 @@ tests:
           - {labels: '{alertname="BrokerBackupOverdue", cluster="overdue"}', value: 1}
   - interval: 1m
     input_series:
+      - {series: 'gatehouse_broker_offsite_backup_timestamp_seconds{instance="a"}', values: "0x200"}
+      - {series: 'gatehouse_broker_offsite_backup_max_age_seconds{instance="a"}', values: "3600x200"}
+      - {series: 'gatehouse_broker_replica_in_sync{instance="a", broker="behind"}', values: "0x200"}
+      - {series: 'gatehouse_broker_replica_in_sync{instance="a", broker="joined"}', values: "0x30 1x170"}
+      - {series: 'gatehouse_broker_pool_hosts{instance="a", state="free"}', values: "1x100 0x100"}
+    promql_expr_test:
+      - expr: count by (alertname, broker) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples: []
+      - expr: count by (alertname, broker) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples:
+          - {labels: '{alertname="PlatformBackupOverdue"}', value: 1}
+          - {labels: '{alertname="BrokerReplicaBehind", broker="behind"}', value: 1}
+          - {labels: '{alertname="BrokerPoolExhausted"}', value: 1}
+  - interval: 1m
+    input_series:
       - {series: 'up{job="j", instance="guard"}', values: "0x1500"}
       - {series: 'nodeguard_build_info{job="j", instance="guard"}', values: "1x1400 stale"}
       - {series: 'up{job="j", instance="registrar"}', values: "0x1500"}
