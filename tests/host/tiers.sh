@@ -130,7 +130,7 @@ long_tier() {
             migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
-            platform) all="$all $CLUSTER $PLAYGROUND platform-release" ;;
+            platform) all="$all $CLUSTER $PLAYGROUND platform-release seaweedfs" ;;
             tutorial | playground) all="$all $CLUSTER $PLAYGROUND" ;;
             official) all="$all $CLUSTER docker-registry:docker-registry" ;;
             floods) all="$all guard second-guard" ;;

@@ -33,6 +33,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("a setting reloads", |day| day.set("router.limits.head_fields", 120, Router::Stays)),
     ("a setting needs a new process", |day| day.set("router.timeouts.client_keepalive", "40s", Router::IsReplaced)),
     ("globex backs up its database", |day| day.back_up("globex")),
+    ("every secret is replaced", |day| day.platform.rotate()),
     ("acme deploys again", |day| day.shops[ACME].deploy()),
     ("the drain timeout passes", Day::outlast_drain),
 ];

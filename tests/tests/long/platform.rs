@@ -51,6 +51,29 @@ fn it_survives_the_loss_of_one_edge_host_and_of_all() {
 }
 
 #[test]
+fn each_host_in_turn_is_lost_during_an_order() {
+    let weed = harness::cluster::parts::downloaded("seaweedfs-4.18/weed").unwrap();
+    let playground = playground(&["p2", "p3", "p4", "e4", "e5", "e6"]);
+    run(
+        playground.environment("WEED", &weed.to_string_lossy()),
+        include_str!("platform/losses.sh"),
+    );
+}
+
+#[test]
+fn every_secret_is_replaced_with_a_host_down() {
+    run(playground(&["spare"]), include_str!("platform/secrets.sh"));
+}
+
+#[test]
+fn internal_hosts_hold_the_keys_and_are_restored_from_an_offsite_backup() {
+    run(
+        playground(&["spare", "i1", "i2"]),
+        include_str!("platform/internal.sh"),
+    );
+}
+
+#[test]
 fn it_serves_and_takes_orders_after_400_days_without_an_operator() {
     let directory = Folder::new("clock").unwrap();
     let [library, clock] =

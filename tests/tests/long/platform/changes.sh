@@ -29,11 +29,12 @@ dns edge-1 edge-2 edge-3
 cp -r bundle.tar/ next
 for name in router nodeguard provisioner; do echo >>"next/$name" && update_manifest next "$name"; done
 start_traffic
-RELEASE=', {version: 1.34.4, kubernetes: 1.34.3, bundle: next}'
+MORE='bundle: next'
 describe edge-1 edge-2 edge-3
 apply
 # shellcheck disable=SC2016 # for the host's shell
 expect 0 "$(sha256sum next/router | cut -c 1-64)" ssh edge-3 'readlink /proc/$(systemctl show -P MainPID gatehouse-router)/exe'
+expect 0 '(0 outdated)' sh -c 'provisioner fleet status || true'
 expect 0 'maintained: 3' provisioner platform maintain --reboot --yes
 no_request_failed
 
@@ -47,14 +48,16 @@ expect 0 'edge-3: .* MiB' provisioner platform etcd defragment --yes
 expect 0 'No host is locked' provisioner platform lock show
 no_request_failed
 
-# The broker moves off a host that is removed.
+# The first host is removed.
 dns edge-2 edge-3
 start_traffic
 describe edge-2 edge-3
 apply
 no_request_failed
-expect 0 'broker  *on edge-2; clusters: 1' provisioner platform status
+expect 0 'broker  *on edge-[23]; clusters: 1' provisioner platform status
 expect 2 'No such file' ssh edge-1 ls /var/lib/gatehouse/platform.json
+sed 's/bundle: [a-z.]*/&-missing/' platform.yaml >elsewhere.yaml
+expect 0 'clusters: 1' provisioner platform status --file elsewhere.yaml
 bind_to shop second
 
 expect 0 '1 patched' ssh edge-2 provisioner fleet maintain --wait
@@ -63,5 +66,5 @@ eventually page
 
 expect 1 'has 1 cluster' provisioner platform destroy --yes
 expect 0 'edge-3 *reset' provisioner platform destroy --yes --abandon-clusters
-expect 2 'No such file' ssh edge-2 ls /var/lib/gatehouse/broker/broker.redb
+expect 2 'No such file' ssh edge-2 ls /var/lib/gatehouse/backups
 expect 0 '' provisioner platform destroy --yes

@@ -19,6 +19,7 @@ catalog:
   plans: [{name: single, description: One host, topology: single}]
   cluster: {maintenance: {command: [touch, /run/reboot-required]}}
 pool: {hosts: [$(hosts ${POOL-host-1})]}
+${MORE-}
 END
 }
 
@@ -56,12 +57,16 @@ osb() {
 
 is_done() { osb GET "$1/last_operation" | jq -en 'input | ., .state == "succeeded"'; }
 
-# create PATH: orders or binds, and waits.
-create() {
+# request PATH: orders or binds. `create` also waits.
+request() {
     osb PUT "$1?accepts_incomplete=true" --output created \
         --json '{"service_id": "gatehouse-kubernetes", "plan_id": "single", "organization_guid": "a", "space_guid": "a"}'
-    eventually is_done "$1"
 }
+
+create() { request "$1" && eventually is_done "$1"; }
+
+leader() { provisioner platform status --json | jq -r .broker; }
+is_healthy() { provisioner platform status; }
 
 # bind_to INSTANCE BINDING: kubectl then uses that cluster.
 bind_to() {
@@ -88,15 +93,17 @@ page_from() { page --resolve "$SHOP:443:$(address "$1")"; }
 start_traffic() {
     rm -f stop
     while [ ! -e stop ]; do
-        if page; then echo ok; else date; fi
+        if ${REQUEST-page} >/dev/null; then echo ok; else echo "failed: $(date)"; fi
         sleep 0.2
     done >traffic 2>&1 &
     traffic=$!
 }
 
+# no_request_failed [EXCEPTIONS]
 no_request_failed() {
     touch stop && wait "$traffic"
     echo "== requests: $(grep -cx ok traffic)"
     expect 0 ok cat traffic
-    ! grep -vx ok traffic
+    grep -vx ok traffic || true
+    [ "$(grep -c ^failed traffic)" -le "${1-0}" ]
 }

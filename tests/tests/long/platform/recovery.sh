@@ -5,7 +5,7 @@ describe edge-1 edge-2 edge-3
 apply
 dns edge-1 edge-2 edge-3
 
-# With any one host off, the others serve. Orders need the broker's host.
+# With any one host off, the others serve.
 playground kill edge-3
 open_shop
 playground on edge-3
@@ -24,22 +24,20 @@ head -c -1 platform.backup >truncated
 expect 1 'is damaged' provisioner platform backup verify truncated --identity backup.key
 restore() { provisioner platform restore platform.backup --identity backup.key --yes "$@"; }
 expect 1 'nothing is restored' restore
+expect 0 'verified  route registry' provisioner platform backup rehearse platform.backup --identity backup.key
+
+# A host is cut off, and abandoned.
 playground unplug edge-1
 page_from edge-2
 page_from edge-3
-expect 22 'error: 50[234]' osb GET shop
-
-# The broker's host is lost.
 dns edge-2 edge-3
-describe edge-2 edge-3
-expect 1 'platform restore' provisioner platform apply --yes --abandon edge-1
-expect 0 'fleet is paused' restore --abandon edge-1
 bind_to shop second
+describe edge-2 edge-3
+apply --abandon edge-1
 
-# It returns, and runs no second broker.
+# It returns, and its broker has no store.
 playground plug edge-1
-sleep 15
-expect 3 activating ssh edge-1 systemctl is-active gatehouse-broker
+expect 0 'unavailable\|refused\|connect' ssh edge-1 'curl -sS 127.0.0.1:9445/healthz || true'
 playground kill edge-1
 
 # A backup needs no quorum. Then all hosts are lost.

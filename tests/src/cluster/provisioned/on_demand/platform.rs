@@ -96,6 +96,26 @@ impl Platform {
             .succeed(&[&["sh", "-c", script, "sh"], arguments].concat())
     }
 
+    /// Replaces all secrets, and gives the accounts their new passwords.
+    ///
+    /// # Errors
+    /// If `platform rotate` fails.
+    pub fn rotate(&self) -> Result<()> {
+        self.site
+            .provision(&["platform", "rotate", "--all", "--yes"], 0)?;
+        TENANTS
+            .iter()
+            .try_for_each(|it| self.log_in(&self.tenant(it, &self.site.fleet.client)))
+    }
+
+    fn log_in(&self, tenant: &Tenant) -> Result<()> {
+        let password = self
+            .site
+            .provision(&["platform", "password", tenant.name], 0)?
+            .stdout;
+        tenant.configure(self.site.host(EDGE).host().v4, password.trim(), ROOT)
+    }
+
     fn apply(&self) -> Result<()> {
         self.site
             .write("platform.yaml", &format!("{:#}", self.spec))?;
@@ -117,10 +137,7 @@ impl Platform {
         let (site, instance) = (&self.site, account);
         let (router, ca) = (site.host(EDGE).host().v4, site.home.join(ROOT));
         let tenant = self.tenant(account, machine);
-        let password = site
-            .provision(&["platform", "password", account], 0)?
-            .stdout;
-        tenant.configure(router, password.trim(), ROOT)?;
+        self.log_in(&tenant)?;
         cluster::wait::until_ok("the broker", || {
             tenant.send(&Request::get("catalog"))?.with_status(200)
         })?;

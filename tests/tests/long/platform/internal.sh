@@ -1,0 +1,65 @@
+# shellcheck shell=sh disable=SC2034 # functions.sh reads the variables
+
+# describe_with INTERNAL_HOST EDGE_HOST...
+describe_with() {
+    MORE="internal: [$(hosts "$1")]
+backups: {directory: /mnt, password_file: backup.password, every: 1d}"
+    shift
+    describe "$@"
+}
+
+openssl rand -hex 24 >backup.password
+POOL='host-1 spare'
+describe_with i1 edge-1 edge-2
+apply
+dns edge-1 edge-2
+open_shop
+page_from edge-2
+
+# An edge host has no key to a cluster or to the platform.
+expect 0 'edge-1 *edge' sh -c 'provisioner platform status || true'
+ssh edge-1 "find /etc /var/lib/gatehouse -type f -exec grep -lE 'PRIVATE KEY|AGE-SECRET-KEY|$(provisioner platform password)' {} +" >keys
+expect 1 '' sh -c 'grep -vE "^/etc/ssh/|^/etc/gatehouse/pki/(registry|store).key|^/var/lib/gatehouse/router/" keys || { echo none; false; }'
+expect 28 '' curl --max-time 2 "https://$(address i1):443"
+expect 28 '' curl --max-time 2 "https://$(address i1):8446"
+
+# A directory that is not mounted is no copy elsewhere.
+eventually sh -c 'provisioner platform status | grep "own disk"'
+ssh i1 mount -t tmpfs shared /mnt
+eventually sh -c "provisioner fleet status shop --json | jq -e '.backups[0]'"
+openssl rand -hex 24 >backup.password
+apply
+eventually is_healthy
+expect 0 'offsite_backup_timestamp_seconds 1' ssh i1 curl -s 127.0.0.1:9445/metrics
+mkdir shared && ssh i1 tar -cC /mnt . | tar -xC shared
+expect 0 'verified  k.*secrets decrypted' provisioner platform backup rehearse --from shared
+cat output
+
+start_traffic
+expect 0 'secrets are replaced' provisioner platform rotate cas token --yes
+expect 0 'Nothing to do' provisioner platform plan
+expect 0 'maintained: 1' provisioner platform maintain --reboot --hosts i1 --yes
+no_request_failed
+dns edge-2
+describe_with i1 edge-2
+apply
+expect 2 'No such file' ssh edge-1 ls /etc/gatehouse/router.yaml
+
+# A later order takes the free host. Then all is lost, and the backup from before it is restored.
+ssh i1 'mountpoint /mnt || mount -t tmpfs shared /mnt'
+eventually is_healthy
+rm -r shared
+openssl rand -hex 24 >backup.password
+apply
+eventually sh -c "ssh i1 ls '/mnt/*-$(tr -d '\n' <backup.password | sha256sum | cut -c 1-6)/snapshots/*' && ! ssh i1 ls /var/lib/gatehouse/offsite"
+mkdir shared && ssh i1 tar -cC /mnt . | tar -xC shared
+create blog
+for host in i1 edge-2; do playground kill "$host"; done
+describe_with i2 edge-3
+ssh i2 mount -t tmpfs shared /mnt
+expect 0 'spare: it belongs to the cluster .* quarantined' provisioner platform restore --from shared --yes
+dns edge-3
+page
+expect 0 shop kubectl get deployments
+expect 0 'spare .* quarantined' provisioner pool status
+bind_to shop second
