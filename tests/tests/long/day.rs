@@ -1,6 +1,7 @@
 //! An ordinary day: clients on slow, distant and lossy lines use two tenants' clusters while the platform changes. No request
 //! may fail, and the access log must agree with the clients. Needs root.
 
+mod losses;
 mod owners;
 mod score;
 mod shop;
@@ -15,13 +16,13 @@ use anyhow::{Result, ensure};
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::database::Database;
-use harness::cluster::provisioned::on_demand::platform::{EDGE, Platform};
+use harness::cluster::provisioned::on_demand::platform::Platform;
 use harness::hosts::line::{Line, Shape};
 use harness::hosts::namespace::Host;
 use serde_json::{Value, json};
 
 use self::shop::Shop;
-use self::visitor::{Client, Visitors};
+use self::visitor::{Client, Dns, Visitors};
 
 type Operation = fn(&mut Day) -> Result<()>;
 
@@ -81,8 +82,9 @@ struct Day {
     /// Where the tenants use the broker from.
     office: Host,
     lines: Vec<Line>,
-    /// The prefix of the host names whose access log must have no failure.
-    audited_hosts: &'static str,
+    /// The prefix of the host names whose access log must have no failure. A destroyed host takes its log along.
+    audited_hosts: Option<&'static str>,
+    dns: Dns,
     platform: Platform,
     started: Instant,
     setting_changed: Instant,
@@ -100,7 +102,7 @@ impl Day {
         let started = Instant::now();
         // The default of a 4 GiB host. Test hosts share this machine's kernel, and see all its memory.
         let router = json!({"limits": {"buffer_memory": "512MiB"}});
-        let mut platform = Platform::start("day", &POOL, bundle.folder(), router)?;
+        let mut platform = Platform::start("day", &["edge-1"], &POOL, bundle.folder(), router)?;
         eprintln!("{:.0?}: the tenants order", started.elapsed());
         let office = platform.site.fleet.network.host("office")?;
         let lines = vec![Line::to(&office, OFFICE)?];
@@ -110,7 +112,8 @@ impl Day {
             shops,
             office,
             lines,
-            audited_hosts: "",
+            audited_hosts: Some(""),
+            dns: Dns::of(&platform),
             platform,
             started,
             setting_changed: started,
@@ -136,7 +139,11 @@ impl Day {
             self.on_edge(warnings).unwrap()
         );
         checks.run(|| score::nothing_failed(&scores));
-        checks.run(|| score::log_agrees(&scores, || self.access_log(since.trim()).unwrap()));
+        if let Some(hosts) = self.audited_hosts {
+            checks.run(|| {
+                score::log_agrees(&scores, || self.access_log(hosts, since.trim()).unwrap())
+            });
+        }
         self.database
             .committed
             .extend(scores.into_iter().flat_map(|it| it.rows));
@@ -180,15 +187,11 @@ impl Day {
     }
 
     /// The requests that began after a time in the log's format. An earlier one may still be on its way to the journal.
-    fn access_log(&self, since: &str) -> Result<Vec<Value>> {
+    fn access_log(&self, hosts: &str, since: &str) -> Result<Vec<Value>> {
         let journal = self.on_edge("journalctl --unit gatehouse-router --output cat")?;
         let lines = journal.lines().flat_map(serde_json::from_str::<Value>);
-        let is_audited = |line: &Value| {
-            line["host"]
-                .as_str()
-                .unwrap_or_default()
-                .starts_with(self.audited_hosts)
-        };
+        let is_audited =
+            |line: &Value| line["host"].as_str().unwrap_or_default().starts_with(hosts);
         Ok(lines
             .filter(|it| it["target"] == "access")
             .filter(|it| it["time"].as_str() > Some(since))
@@ -197,9 +200,6 @@ impl Day {
     }
 
     fn on_edge(&self, script: &str) -> Result<String> {
-        self.platform
-            .site
-            .host(EDGE)
-            .succeed(&["sh", "-ec", script])
+        self.platform.front().succeed(&["sh", "-ec", script])
     }
 }

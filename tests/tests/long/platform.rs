@@ -51,12 +51,12 @@ fn it_survives_the_loss_of_one_edge_host_and_of_all() {
 }
 
 #[test]
-fn each_host_in_turn_is_lost_during_an_order() {
+fn backups_to_s3_continue_after_the_loss_of_the_leader() {
     let weed = harness::cluster::parts::downloaded("seaweedfs-4.18/weed").unwrap();
-    let playground = playground(&["p2", "p3", "p4", "e4", "e5", "e6"]);
+    let playground = playground(&["e4"]);
     run(
         playground.environment("WEED", &weed.to_string_lossy()),
-        include_str!("platform/losses.sh"),
+        include_str!("platform/offsite.sh"),
     );
 }
 

@@ -12,6 +12,8 @@ pub(super) struct Score {
     pub(super) successes: usize,
     /// Counts by operation and cause.
     pub(super) failures: BTreeMap<String, usize>,
+    /// Requests that were in flight on a host when it was destroyed.
+    pub(super) cut_off: usize,
     pub(super) exchanges: Vec<Exchange>,
     /// The keys of the rows that PostgreSQL has acknowledged.
     pub(super) rows: Vec<String>,
@@ -41,8 +43,9 @@ pub(super) fn nothing_failed(scores: &[Score]) {
     for same in scores.chunk_by(|a, b| a.client == b.client) {
         let succeeded: usize = same.iter().map(|it| it.successes).sum();
         let failed: usize = same.iter().flat_map(|it| it.failures.values()).sum();
+        let cut_off: usize = same.iter().map(|it| it.cut_off).sum();
         eprintln!(
-            "{:16} {succeeded:6} succeeded {failed:6} failed",
+            "{:16} {succeeded:6} succeeded {failed:6} failed {cut_off:3} cut off",
             same[0].client
         );
         let mut causes = BTreeMap::<_, usize>::new();

@@ -13,7 +13,7 @@ use harness::tool::Tool;
 use serde_json::{Value, json};
 
 use super::shop::{self, Shop};
-use super::visitor::Client;
+use super::visitor::{Client, Dns};
 use super::{ACME, Day, MOBILE, OFFICE, Operation, web};
 
 const OPERATIONS: &[(&str, Operation)] = &[
@@ -37,7 +37,8 @@ const POOL: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
 fn an_upgrade_and_a_move_lose_nothing_and_let_nobody_in() {
     let started = Instant::now();
     let bundle = Bundle::of(Kubernetes::Previous, Release::Newer).unwrap();
-    let mut platform = Platform::start("short-day", &POOL, bundle.folder(), json!({})).unwrap();
+    let mut platform =
+        Platform::start("short-day", &["edge-1"], &POOL, bundle.folder(), json!({})).unwrap();
     let office = platform.site.fleet.network.host("office").unwrap();
     let (name, owner) = platform.order("acme", CLUSTERED, &office).unwrap();
     shop::load_images(&platform.site, &running(&platform, "kubelet")).unwrap();
@@ -46,7 +47,8 @@ fn an_upgrade_and_a_move_lose_nothing_and_let_nobody_in() {
         shops: vec![Shop::open(&name, owner, 2).unwrap()],
         office,
         lines: Vec::new(),
-        audited_hosts: "shop-",
+        audited_hosts: Some("shop-"),
+        dns: Dns::of(&platform),
         platform,
         started,
         setting_changed: started,

@@ -1,6 +1,6 @@
 //! Runs each client on a thread of its own until the day ends.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Result;
-use harness::cluster::provisioned::on_demand::platform::{EDGE, ROOT};
+use harness::cluster::provisioned::on_demand::platform::{Platform, ROOT};
 use harness::cluster::wait;
 use harness::hosts::line::Shape;
 use harness::hosts::namespace::Namespace;
@@ -46,6 +46,36 @@ impl Client {
     }
 }
 
+/// The routers' addresses, as DNS with health checks would give them.
+#[derive(Clone)]
+pub(super) struct Dns(Arc<Mutex<Vec<IpAddr>>>);
+
+impl Dns {
+    pub(super) fn of(platform: &Platform) -> Self {
+        let addresses = platform.edge().map(|it| it.host().v4).collect();
+        Self(Arc::new(Mutex::new(addresses)))
+    }
+
+    pub(super) fn add(&self, address: IpAddr) {
+        self.0.lock().unwrap().push(address);
+    }
+
+    pub(super) fn remove(&self, address: IpAddr) {
+        self.0.lock().unwrap().retain(|it| *it != address);
+    }
+
+    fn has(&self, address: IpAddr) -> bool {
+        self.0.lock().unwrap().contains(&address)
+    }
+
+    /// Each in turn.
+    fn resolve(&self) -> SocketAddr {
+        let mut addresses = self.0.lock().unwrap();
+        addresses.rotate_left(1);
+        (addresses[0], 443).into()
+    }
+}
+
 /// The running visitors.
 pub(super) struct Visitors {
     /// The current operation. The day ends when this is dropped.
@@ -66,7 +96,8 @@ impl Visitors {
             for _ in 0..client.count {
                 let visitor = Visitor {
                     shop: shop.clone(),
-                    router: (site.host(EDGE).host().v4, 443).into(),
+                    router: day.dns.resolve(),
+                    dns: day.dns.clone(),
                     ca: site.home.join(ROOT),
                     namespace: host.namespace.clone(),
                     score: Score {
@@ -117,6 +148,7 @@ impl Visitors {
 pub(super) struct Visitor {
     pub(super) shop: Shop,
     pub(super) router: SocketAddr,
+    dns: Dns,
     pub(super) ca: PathBuf,
     pub(super) namespace: Namespace,
     pub(super) score: Score,
@@ -127,8 +159,11 @@ pub(super) struct Visitor {
 impl Visitor {
     fn repeat(mut self, visit: Visit) -> Score {
         while self.stays_after(Duration::from_millis(200)) {
-            if let Err(error) = visit(&mut self) {
-                self.failed(1, &format!("{error:#}"));
+            self.router = self.dns.resolve();
+            match visit(&mut self) {
+                Ok(()) => {}
+                Err(_) if !self.dns.has(self.router.ip()) => self.score.cut_off += 1,
+                Err(error) => self.failed(1, &format!("{error:#}")),
             }
         }
         self.score

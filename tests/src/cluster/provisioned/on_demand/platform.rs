@@ -1,6 +1,7 @@
 //! A site whose router and broker `provisioner platform` installs.
 
 use std::fs::{self, Permissions};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -11,21 +12,19 @@ use super::{Request, Response, TENANTS, Tenant};
 use crate::cluster::parts::Release;
 use crate::cluster::provisioned::{PATIENCE, Person, Site, ZONE};
 use crate::hosts::namespace::Host;
+use crate::hosts::real_host::RealHost;
 use crate::servers::pebble::Pebble;
 use crate::{cluster, folder, wait};
 
 /// The CA of the certificates that Pebble issues, in the operator's directory.
 pub const ROOT: &str = "pebble-root.pem";
 
-/// The name of the edge host.
-pub const EDGE: &str = "edge-1";
-
 /// The plan with one host.
 pub const SINGLE: &str = "single";
 /// The plan with a master and two workers.
 pub const CLUSTERED: &str = "clustered";
 
-/// One edge host, and a pool of hosts for clusters.
+/// Edge hosts, and a pool of hosts for clusters.
 #[derive(Debug)]
 pub struct Platform {
     _ca: Pebble,
@@ -40,14 +39,20 @@ impl Platform {
     ///
     /// # Errors
     /// If a part does not start.
-    pub fn start(label: &str, pool: &[&str], bundle: &Path, router: Value) -> Result<Self> {
-        let mut site = Site::start(label, &[&[EDGE], pool].concat(), bundle)?;
+    pub fn start(
+        label: &str,
+        edge: &[&str],
+        pool: &[&str],
+        bundle: &Path,
+        router: Value,
+    ) -> Result<Self> {
+        let mut site = Site::start(label, &[edge, pool].concat(), bundle)?;
         site.fleet.routers.clear();
         let ca = start_ca(&site)?;
-        let host = |name: &&str| json!({"name": name, "address": site.host(name).host().v4});
+        let host = |name: &&str| entry(&site, name);
         let spec = json!({
             "zone": ZONE,
-            "edge": [host(&EDGE)],
+            "edge": Vec::from_iter(edge.iter().map(host)),
             "accounts": TENANTS.map(|it| json!({"name": it, "tenant": it})),
             "acme": {
                 "directory": format!("https://{}:14000/dir", site.stranger.v4),
@@ -70,7 +75,7 @@ impl Platform {
             spec,
             site,
         };
-        platform.apply()?;
+        platform.apply(&[])?;
         Ok(platform)
     }
 
@@ -82,17 +87,68 @@ impl Platform {
         *field
             .split('.')
             .fold(&mut self.spec, |it, key| &mut it[key]) = value.into();
-        self.apply()
+        self.apply(&[])
     }
 
-    /// Runs `provisioner fleet` on the edge host.
+    /// The edge hosts that run.
+    pub fn edge(&self) -> impl Iterator<Item = &RealHost> {
+        let entries = self.spec["edge"].as_array().into_iter().flatten();
+        entries.filter_map(|it| Some(self.site.host(it["name"].as_str()?)))
+    }
+
+    /// The edge host that the tenants' own commands use.
+    ///
+    /// # Panics
+    /// If all are lost.
+    #[must_use]
+    pub fn front(&self) -> &RealHost {
+        self.edge().next().expect("an edge host is left")
+    }
+
+    /// Cuts an edge host's power for good. The tenants' own commands continue through another.
+    ///
+    /// # Errors
+    /// If it is off.
+    pub fn destroy(&mut self, name: &str) -> Result<()> {
+        let old = self.router_address().to_string();
+        if let Some(entries) = self.spec["edge"].as_array_mut() {
+            entries.retain(|it| it["name"] != name);
+        }
+        let new = self.router_address().to_string();
+        for file in TENANTS
+            .iter()
+            .flat_map(|it| [format!("{it}.hosts"), format!("{it}.curlrc")])
+        {
+            if let Ok(text) = fs::read_to_string(self.site.home.join(&file)) {
+                self.site.write(&file, &text.replace(&old, &new))?;
+            }
+        }
+        self.site.host_mut(name).kill()
+    }
+
+    /// Boots a host, and applies the file with it in place of a destroyed one.
+    ///
+    /// # Errors
+    /// If `platform apply` fails.
+    pub fn replace(&mut self, destroyed: &str, new: &str) -> Result<()> {
+        self.site.add_host(new)?;
+        if let Some(entries) = self.spec["edge"].as_array_mut() {
+            entries.push(entry(&self.site, new));
+        }
+        self.apply(&["--abandon", destroyed])
+    }
+
+    fn router_address(&self) -> IpAddr {
+        self.front().host().v4
+    }
+
+    /// Runs `provisioner fleet` on an edge host.
     ///
     /// # Errors
     /// If it fails without output. The exit status of `status` is the fleet's health.
     pub fn fleet(&self, arguments: &[&str]) -> Result<String> {
         let script = r#"output=$(/usr/local/bin/provisioner fleet "$@") || [ -n "$output" ] && printf %s "$output""#;
-        self.site
-            .host(EDGE)
+        self.front()
             .succeed(&[&["sh", "-c", script, "sh"], arguments].concat())
     }
 
@@ -108,19 +164,23 @@ impl Platform {
             .try_for_each(|it| self.log_in(&self.tenant(it, &self.site.fleet.client)))
     }
 
-    fn log_in(&self, tenant: &Tenant) -> Result<()> {
+    /// Gives a tenant its current password.
+    ///
+    /// # Errors
+    /// If `platform password` fails.
+    pub fn log_in(&self, tenant: &Tenant) -> Result<()> {
         let password = self
             .site
             .provision(&["platform", "password", tenant.name], 0)?
             .stdout;
-        tenant.configure(self.site.host(EDGE).host().v4, password.trim(), ROOT)
+        tenant.configure(self.router_address(), password.trim(), ROOT)
     }
 
-    fn apply(&self) -> Result<()> {
+    fn apply(&self, flags: &[&str]) -> Result<()> {
         self.site
             .write("platform.yaml", &format!("{:#}", self.spec))?;
         self.site
-            .provision(&["platform", "apply", "--yes"], 0)
+            .provision(&[&["platform", "apply", "--yes"], flags].concat(), 0)
             .map(drop)
     }
 
@@ -135,7 +195,7 @@ impl Platform {
         machine: &Host,
     ) -> Result<(String, Person)> {
         let (site, instance) = (&self.site, account);
-        let (router, ca) = (site.host(EDGE).host().v4, site.home.join(ROOT));
+        let (router, ca) = (self.router_address(), site.home.join(ROOT));
         let tenant = self.tenant(account, machine);
         self.log_in(&tenant)?;
         cluster::wait::until_ok("the broker", || {
@@ -170,7 +230,9 @@ impl Platform {
         .map(drop)
     }
 
-    fn tenant(&self, account: &'static str, machine: &Host) -> Tenant {
+    /// An account's client on `machine`.
+    #[must_use]
+    pub fn tenant(&self, account: &'static str, machine: &Host) -> Tenant {
         Tenant {
             name: account,
             broker: format!("broker.{ZONE}:443"),
@@ -178,6 +240,10 @@ impl Platform {
             home: self.site.home.clone(),
         }
     }
+}
+
+fn entry(site: &Site, name: &str) -> Value {
+    json!({"name": name, "address": site.host(name).host().v4})
 }
 
 /// Sends a request, and returns its response when the operation has succeeded.

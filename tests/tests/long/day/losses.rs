@@ -1,0 +1,215 @@
+//! Each of three edge hosts is destroyed for good during an order, and replaced. Then every secret is replaced.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::database::Database;
+use harness::cluster::provisioned::on_demand::Request;
+use harness::cluster::provisioned::on_demand::platform::{Platform, SINGLE};
+use harness::cluster::wait;
+use serde_json::{Value, json};
+
+use super::shop::{self, Shop};
+use super::visitor::{Client, Dns};
+use super::{ACME, Day, MOBILE, OFFICE, Operation, web};
+
+const OPERATIONS: &[(&str, Operation)] = &[
+    ("acme backs up its database", |day| day.back_up("acme")),
+    ("edge-1 is destroyed", |day| lose(day, "edge-1", "edge-4")),
+    ("edge-2 is destroyed", |day| lose(day, "edge-2", "edge-5")),
+    ("edge-3 is destroyed", |day| lose(day, "edge-3", "edge-6")),
+    ("every secret is replaced", rotate),
+];
+
+/// Three of a kind that keeps its connection use one router each.
+const CLIENTS: &[Client] = &[
+    Client::new("mobile-post", ACME, MOBILE, web::post).times(3),
+    Client::new("websocket", ACME, OFFICE, web::websocket).times(3),
+    Client::new("login", ACME, OFFICE, web::log_in),
+    Client::new("grpc-call", ACME, OFFICE, web::grpc_call),
+];
+
+const EDGE: [&str; 3] = ["edge-1", "edge-2", "edge-3"];
+/// A released host is quarantined, so each order needs another.
+const POOL: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
+
+#[test]
+fn only_requests_in_flight_on_a_destroyed_host_fail() {
+    let started = Instant::now();
+    let bundle = Bundle::current().unwrap();
+    let mut platform = Platform::start("losses", &EDGE, &POOL, bundle.folder(), json!({})).unwrap();
+    let office = platform.site.fleet.network.host("office").unwrap();
+    let (name, owner) = platform.order("acme", SINGLE, &office).unwrap();
+    shop::load_images(&platform.site, &POOL[..1]).unwrap();
+    let day = Day {
+        database: Database::install(owner.clone()).unwrap(),
+        shops: vec![Shop::open(&name, owner, 1).unwrap()],
+        office,
+        lines: Vec::new(),
+        audited_hosts: None,
+        dns: Dns::of(&platform),
+        platform,
+        started,
+        setting_changed: started,
+    };
+    day.run(CLIENTS, OPERATIONS);
+}
+
+/// Destroys `old` while it leads and works on an order.
+fn lose(day: &mut Day, old: &str, new: &str) -> Result<()> {
+    make_leader(&day.platform, old)?;
+    let before = stored(&day.platform)?;
+    let (instance, tenant) = (
+        format!("blog-{new}"),
+        day.platform.tenant("globex", &day.office),
+    );
+    day.platform.log_in(&tenant)?;
+    tenant
+        .send(&Request::order(&instance, SINGLE, None))?
+        .with_status(202)?;
+    // The installation has begun, and is far from its end.
+    std::thread::sleep(Duration::from_secs(10));
+    ensure!(
+        phase(&day.platform, &instance)? != "running",
+        "the order has ended too early"
+    );
+
+    day.dns.remove(day.platform.site.host(old).host().v4);
+    day.platform.destroy(old)?;
+    wait_for_phase(&day.platform, &instance, "running")?;
+    let operation = tenant.send(&Request::fetch(&format!("{instance}/last_operation")))?;
+    ensure!(operation.body["state"] == "succeeded", "{}", operation.body);
+    tenant
+        .send(&Request::delete(&instance, SINGLE))?
+        .with_status(202)?;
+    wait_for_phase(&day.platform, &instance, "deleted")?;
+
+    day.platform.replace(old, new)?;
+    day.dns.add(day.platform.site.host(new).host().v4);
+    wait::until_ok("the platform to be healthy", || status(&day.platform))?;
+    let after = stored(&day.platform)?;
+    ensure!(before.is_subset(&after), "lost: {:?}", &before - &after);
+    let files = Vec::from_iter(
+        after
+            .iter()
+            .map(String::as_str)
+            .filter(|it| it.starts_with('/')),
+    );
+    day.platform
+        .site
+        .host(new)
+        .succeed(&[&["ls"], &*files].concat())?;
+    Ok(())
+}
+
+/// Restarts the other brokers until this one has taken over.
+fn make_leader(platform: &Platform, host: &str) -> Result<()> {
+    wait::until_ok("the leader to change", || {
+        let status = status(platform)?;
+        let leader = status["broker"].as_str().context("no broker leads")?;
+        if leader != host {
+            let restart =
+                "systemctl stop gatehouse-broker; sleep 3; systemctl start gatehouse-broker";
+            platform.site.host(leader).succeed(&["sh", "-c", restart])?;
+        }
+        ensure!(leader == host, "{leader} leads");
+        Ok(())
+    })
+}
+
+/// Fails unless the platform is healthy.
+fn status(platform: &Platform) -> Result<Value> {
+    let output = platform
+        .site
+        .provision(&["platform", "status", "--json"], 0)?;
+    Ok(serde_json::from_str(&output.stdout)?)
+}
+
+fn record(platform: &Platform, instance: &str) -> Result<Value> {
+    Ok(serde_json::from_str(
+        &platform.fleet(&["status", instance, "--json"])?,
+    )?)
+}
+
+fn phase(platform: &Platform, instance: &str) -> Result<Value> {
+    Ok(record(platform, instance)?["phase"].take())
+}
+
+fn wait_for_phase(platform: &Platform, instance: &str, wanted: &str) -> Result<()> {
+    wait::until_ok(&format!("{instance} to be {wanted}"), || {
+        std::thread::sleep(Duration::from_secs(2));
+        let phase = phase(platform, instance)?;
+        ensure!(phase == wanted, "it is {phase}");
+        Ok(())
+    })
+}
+
+/// The instances that have a record, and the paths of their backups. Fails if acme's restore points are gone.
+fn stored(platform: &Platform) -> Result<BTreeSet<String>> {
+    let mut all = BTreeSet::new();
+    for instance in ["acme", "blog-edge-4", "blog-edge-5", "blog-edge-6"] {
+        let Ok(record) = record(platform, instance) else {
+            continue;
+        };
+        let backups = record["backups"].as_array().into_iter().flatten();
+        all.extend(backups.filter_map(|it| Some(it["path"].as_str()?.to_owned())));
+        all.insert(instance.to_owned());
+    }
+    let points = platform.fleet(&["run", "acme", "volume", "restore-points"])?;
+    ensure!(points.matches("default/data-db-0").count() >= 2, "{points}");
+    Ok(all)
+}
+
+/// Each script succeeds with a copy of the secrets in /root/old, as long as they are valid.
+const USES: [(&str, &str); 5] = [
+    (
+        "the operator's token",
+        "/opt/gatehouse/bin/router registry token list --registry https://$SELF:8444 --ca /etc/kubernetes/pki/ca.crt --token-file old/etc/gatehouse/operator.token",
+    ),
+    (
+        "the platform's CA",
+        "curl -sS --cacert old/etc/kubernetes/pki/ca.crt https://$SELF:8444/v1/health",
+    ),
+    (
+        "etcd's CA",
+        "/opt/gatehouse/bin/etcdctl --endpoints https://127.0.0.1:2379 --cacert /etc/etcd/pki/ca.crt --cert old/etc/etcd/pki/root.crt --key old/etc/etcd/pki/root.key get /gatehouse-broker/stamp",
+    ),
+    (
+        "the SSH key",
+        "ssh -F /dev/null -oStrictHostKeyChecking=no -oUserKnownHostsFile=/dev/null -oBatchMode=yes -i old/etc/gatehouse/secrets/ssh/current $NODE true",
+    ),
+    (
+        "the backup key",
+        "cmp old/etc/gatehouse/secrets/backup.key /etc/gatehouse/secrets/backup.key",
+    ),
+];
+
+fn rotate(day: &mut Day) -> Result<()> {
+    let (platform, host) = (&day.platform, day.platform.front());
+    let copy = "mkdir /root/old && tar -chC / etc/gatehouse etc/etcd/pki etc/kubernetes/pki/ca.crt | tar -xC /root/old";
+    host.succeed(&["sh", "-c", copy])?;
+    let node = platform.site.host(POOL[0]).host().v4;
+    let attempt = |script: &str| {
+        let script = format!("cd /root; SELF={} NODE={node}; {script}", host.host().v4);
+        host.succeed(&["sh", "-c", &script])
+    };
+    for (secret, script) in USES {
+        attempt(script).context(secret)?;
+    }
+    let netrc = platform.site.home.join("acme.netrc");
+    let password = std::fs::read(&netrc)?;
+
+    platform.rotate()?;
+    for (secret, script) in USES {
+        ensure!(attempt(script).is_err(), "{secret} is still valid");
+    }
+    let (tenant, catalog) = (
+        platform.tenant("acme", &day.office),
+        Request::get("catalog"),
+    );
+    tenant.send(&catalog)?.with_status(200)?;
+    std::fs::write(netrc, password)?;
+    tenant.send(&catalog)?.with_status(401).map(drop)
+}
