@@ -81,12 +81,15 @@ pub fn apply(
     Ok(applied)
 }
 
-/// Waits for the platform's routers, or for a cluster's pod network.
+/// Waits for the platform's routers, or for a cluster's route and pod network.
 pub(super) fn wait_until_serving(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
-    match wanted.platform {
-        Some(_) => platform::status::wait(wanted, site),
-        None => health::network::wait(site),
+    if wanted.platform.is_some() {
+        return platform::status::wait(wanted, site);
     }
+    if let Some(edge) = &site.edge {
+        health::routes::wait_for_api(site, edge);
+    }
+    health::network::wait(site)
 }
 
 /// Locked hosts, which an operation reconciles once or in several stages.

@@ -37,6 +37,21 @@ pub(crate) fn problems(site: &Site<'_>, edge: &Edge, ingress: Owner) -> Result<V
         })
 }
 
+/// Waits until a kubeconfig works through the routers. A new registrar whose first check fails announces some seconds later.
+/// A route that stays missing is left to `status`, because the cluster itself is installed.
+pub(crate) fn wait_for_api(site: &Site<'_>, edge: &Edge) {
+    let (tenant, route) = (&site.spec.name, registrar::api_name(site.spec));
+    let waited = site.poll(tenant, "the API's route", GRACE).remaining(|| {
+        let instances = registry::instances(edge, tenant)?;
+        let is_announced = instances.iter().any(|it| it.hosts.contains(&route));
+        Ok(Vec::from_iter((!is_announced).then_some("no master announces it")))
+    });
+    if waited.is_ok_and(|obstacles| !obstacles.is_empty()) {
+        let unit = registrar::UNIT;
+        site.environment.notice(&format!("No master announces {route} yet; see `journalctl -u {unit}` there."));
+    }
+}
+
 fn missing(
     spec: &ClusterSpec,
     instances: &[Instance],
