@@ -86,6 +86,8 @@ pub enum Key<'a> {
     Acme,
     /// A secret of the client CAs.
     ClientCa,
+    /// The provisioner's note of etcd's users. On a platform, it has the registry's prefix.
+    EtcdUsers,
     /// [`STORE_ID`].
     StoreId,
     /// [`STORE_FORMAT`].
@@ -96,6 +98,9 @@ impl<'a> Key<'a> {
     /// Takes a key apart; `None` if it is not one of ours.
     #[must_use]
     pub fn parse(key: &'a str) -> Option<Self> {
+        if key == "accounts" {
+            return Some(Self::EtcdUsers);
+        }
         let (kind, rest) = key.split_once('/')?;
         match kind {
             "route" => {
@@ -254,6 +259,7 @@ mod tests {
         assert_eq!(Key::parse(&key), Some(Key::Instance { tenant, instance }));
         assert_eq!(Key::parse("token/x"), Some(Key::Token("x")));
         assert_eq!(Key::parse(TICKET_SECRETS), Some(Key::TicketSecrets));
+        assert_eq!(Key::parse("accounts"), Some(Key::EtcdUsers));
         assert_eq!(Key::parse(STORE_ID), Some(Key::StoreId));
         assert_eq!(Key::parse(STORE_FORMAT), Some(Key::StoreFormat));
         assert!(about_store().contains(STORE_ID) && about_store().contains(STORE_FORMAT));

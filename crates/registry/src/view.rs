@@ -457,6 +457,7 @@ impl View {
             },
             // Routers with `acme:` follow these separately.
             Some(Key::Acme | Key::AcmeName | Key::ClientCa) => Ok(()),
+            Some(Key::EtcdUsers) => Ok(()),
             Some(Key::StoreFormat) if keys::knows_format(&entry.value) => Ok(()),
             Some(Key::StoreFormat) => Err(
                 "marks the store as managed by a newer version: this router will not change it"
@@ -580,7 +581,7 @@ impl View {
                 changes.store_id = true;
                 self.store_id = None;
             }
-            Some(Key::StoreFormat | Key::Acme | Key::AcmeName | Key::ClientCa) => {}
+            Some(Key::StoreFormat | Key::Acme | Key::AcmeName | Key::ClientCa | Key::EtcdUsers) => {}
         }
     }
 

@@ -89,7 +89,7 @@ fn order(entry: &KeyValue) -> (u8, Revision) {
         Some(Key::StoreFormat | Key::StoreId) => 0,
         Some(Key::Zone { .. } | Key::Limits(_)) => 1,
         Some(Key::Token(_)) => 2,
-        None | Some(Key::Acme | Key::AcmeName | Key::ClientCa) => 3,
+        None | Some(Key::Acme | Key::AcmeName | Key::ClientCa | Key::EtcdUsers) => 3,
         Some(Key::TicketSecrets | Key::TicketFresh) => 4,
         Some(Key::Route { .. }) => 5,
         Some(Key::Instance { .. }) => 6,
