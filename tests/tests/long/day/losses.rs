@@ -157,7 +157,7 @@ fn stored(platform: &Platform) -> Result<BTreeSet<String>> {
         all.extend(backups.filter_map(|it| Some(it["path"].as_str()?.to_owned())));
         all.insert(instance.to_owned());
     }
-    let points = platform.fleet(&["run", "acme", "volume", "restore-points"])?;
+    let points = platform.site.provision(&["fleet", "run", "acme", "volume", "restore-points"], 0)?.stdout;
     ensure!(points.matches("default/data-db-0").count() >= 2, "{points}");
     Ok(all)
 }
