@@ -28,9 +28,13 @@ pub(crate) fn renew(host: &Host) -> Result<Vec<String>> {
         daemon::timestamp::unix_millis(SystemTime::now()) / 1000,
         Vec::new(),
     );
-    for certificate in platform::certificates(host) {
+    for mut certificate in platform::certificates(host) {
         let [key, path] = ["key", "crt"].map(|it| format!("{}.{it}", certificate.stem));
-        if fs::read(&path).is_ok_and(|it| is_current(&it, now) != Some(true)) {
+        if let Ok(pem) = fs::read(&path)
+            && is_current(&pem, now) != Some(true)
+        {
+            // It names an etcd user, and only `apply` knows which users exist.
+            certificate.common_name = common_name(&pem).unwrap_or(certificate.common_name);
             let pair = keyring.issue(&certificate)?;
             // If this is interrupted, the certificate is still due.
             replace(key.as_ref(), &pair.key)
@@ -55,6 +59,13 @@ fn is_current(pem: &[u8], now: i64) -> Option<bool> {
         (validity.not_before.timestamp()..validity.not_after.timestamp() - RENEWED_BEFORE)
             .contains(&now),
     )
+}
+
+fn common_name(pem: &[u8]) -> Option<String> {
+    let (_, pem) = parse_x509_pem(pem).ok()?;
+    let certificate = pem.parse_x509().ok()?;
+    let name = certificate.subject().iter_common_name().next()?;
+    name.as_str().ok().map(str::to_owned)
 }
 
 /// Keeps the file's owner and mode.
