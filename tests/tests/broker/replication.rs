@@ -54,6 +54,8 @@ fn backups(broker: &Broker, cluster: &str) -> Vec<(String, Vec<u8>)> {
 
 /// Orders a cluster and deletes it, which takes its final backup.
 fn create_and_delete(broker: &Broker, id: &str) -> String {
+    // The simulated hosts look for backups only in the shared directory.
+    broker.world.state().allows_data_loss = true;
     let api = broker.client();
     let name = api.create(id, "single");
     let accepted = api.deprovision(id).expect(202);
