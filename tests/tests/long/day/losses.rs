@@ -138,12 +138,23 @@ fn phase(platform: &Platform, instance: &str) -> Result<Value> {
 }
 
 fn wait_for_phase(platform: &Platform, instance: &str, wanted: &str) -> Result<()> {
-    wait::until_ok(&format!("{instance} to be {wanted}"), || {
+    let record = wait::until_ok(&format!("{instance} to be {wanted}"), || {
         std::thread::sleep(Duration::from_secs(2));
-        let phase = phase(platform, instance)?;
-        ensure!(phase == wanted, "it is {phase}");
-        Ok(())
-    })
+        let record = record(platform, instance)?;
+        ensure!(
+            record["phase"] == wanted || record["phase"] == "failed",
+            "{record:#}"
+        );
+        Ok(record)
+    })?;
+    let pool = || {
+        platform
+            .site
+            .provision(&["pool", "status"], 0)
+            .map(|it| it.stdout)
+    };
+    ensure!(record["phase"] == wanted, "{record:#}\n{:?}", pool());
+    Ok(())
 }
 
 /// The instances that have a record, and the paths of their backups. Fails if acme's restore points are gone.
@@ -157,7 +168,10 @@ fn stored(platform: &Platform) -> Result<BTreeSet<String>> {
         all.extend(backups.filter_map(|it| Some(it["path"].as_str()?.to_owned())));
         all.insert(instance.to_owned());
     }
-    let points = platform.site.provision(&["fleet", "run", "acme", "volume", "restore-points"], 0)?.stdout;
+    let points = platform
+        .site
+        .provision(&["fleet", "run", "acme", "volume", "restore-points"], 0)?
+        .stdout;
     ensure!(points.matches("default/data-db-0").count() >= 2, "{points}");
     Ok(all)
 }
