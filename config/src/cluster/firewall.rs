@@ -102,11 +102,30 @@ declare_mapping! {
     }
 }
 
+impl PodEgress {
+    /// `deny`, and Azure's host agent, which hands out the machine's secrets but is not link-local.
+    #[must_use]
+    pub fn closed(&self) -> Vec<IpRange> {
+        let azure = IpRange::single([168, 63, 129, 16].into());
+        let is_decided = self
+            .deny
+            .iter()
+            .chain(&self.allow)
+            .any(|it| it.overlaps(&azure));
+        let has_room = self.deny.len() < MAX_RANGES;
+        self.deny
+            .iter()
+            .copied()
+            .chain((has_room && !is_decided).then_some(azure))
+            .collect()
+    }
+}
+
 impl Mapping for PodEgress {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let deny = f.defaulted(
             "deny",
-            "Addresses or CIDR ranges to close, in addition to link-local addresses. The cluster's own nodes, pods, Services \
+            "Addresses or CIDR ranges to close, in addition to link-local addresses and Azure's 168.63.129.16. The cluster's own nodes, pods, Services \
              and name servers stay reachable.",
             list(ip_range()).of_length(0..=MAX_RANGES),
             json!([]),

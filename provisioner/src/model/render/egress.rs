@@ -27,7 +27,7 @@ pub(super) fn proxy(context: &Context<'_>) -> Component {
     let filter = Filter {
         cluster: workers.chain([spec.networks.pods]).collect(),
         masters: spec.masters.iter().map(|it| it.address).collect(),
-        deny: spec.firewall.pods.deny.clone(),
+        deny: spec.firewall.pods.closed(),
         allow: spec.firewall.pods.allow.clone(),
     };
     let command = CommandLine::new(context.stack, context.stack.agent()).word(NAME);

@@ -177,9 +177,10 @@ fn pods(context: &Context<'_>) -> Value {
     if context.isolation.is_none() {
         return json!({"ranges": [spec.networks.pods]});
     }
+    let deny = egress.closed();
     let is_closed = |server: &SocketAddr| {
         matches!(server.ip(), IpAddr::V4(it) if it.is_link_local())
-            || egress.deny.iter().any(|it| it.contains(server.ip()))
+            || deny.iter().any(|it| it.contains(server.ip()))
     };
     let own = context
         .name_servers
@@ -198,7 +199,7 @@ fn pods(context: &Context<'_>) -> Value {
     json!({
         "ranges": [spec.networks.pods],
         "ports": POD_PORTS,
-        "deny": egress.deny,
+        "deny": deny,
         "allow": allow,
         "name_servers": name_servers,
     })
