@@ -73,6 +73,14 @@ pub(super) fn is_debian(host: &Host<'_>) -> bool {
     names.is_empty() || names.contains("debian") || names.contains("ubuntu")
 }
 
+/// Whether the support matrix has it, or it is unknown.
+fn is_tested(system: &str) -> bool {
+    system.is_empty()
+        || ["Debian GNU/Linux 12 ", "Debian GNU/Linux 13 "]
+            .iter()
+            .any(|it| system.starts_with(it))
+}
+
 fn versions(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
     let facts = host.seen.facts;
     let (kernel, name) = (&facts.machine.kernel, &facts.machine.system);
@@ -98,7 +106,7 @@ fn versions(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
                 "{name} has systemd {version}, and Gatehouse's units need {MIN_SYSTEMD}: use Debian 12 or 13"
             ),
         );
-    } else if host.is_new() && !is_debian(host) {
+    } else if host.is_new() && !is_tested(name) {
         wrong(
             false,
             format!("its distribution, {name}, is untested: prefer Debian 12 or 13"),
