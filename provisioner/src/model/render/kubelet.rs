@@ -20,6 +20,15 @@ const TELLS_AT_ONCE: u16 = 26;
 /// Processes and threads that one pod may have. A host with 4 GiB has about 30,000 in all.
 const POD_PIDS: u32 = 4096;
 
+/// It sorts early, so the distribution's and the operator's own files override it.
+const LIMITS_FILE: &str = "/etc/sysctl.d/10-gatehouse-limits.conf";
+const LIMITS: &str = "\
+# All pods share these limits. The kernel's defaults stop log collectors and Elasticsearch.
+fs.inotify.max_user_instances = 8192
+fs.inotify.max_user_watches = 524288
+vm.max_map_count = 524288
+";
+
 const CONFIG: &str = "/etc/kubernetes/kubelet.yaml";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
@@ -58,6 +67,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     // It mounts, enters namespaces and writes control groups: there is little to keep from it. Pods outlive it.
     let own = [
         names.as_str(),
+        "ExecStartPre=-/lib/systemd/systemd-sysctl --prefix=fs.inotify --prefix=vm.max_map_count",
         "RuntimeDirectory=kubelet",
         "KillMode=process",
         super::OUTLIVES_PODS,
@@ -72,6 +82,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             shared(Shared::AuthorityCertificate(Authority::Cluster)),
             kubeconfig::file(KUBECONFIG, &user, STEM),
             text(CONFIG, config(context, STEM)),
+            text(LIMITS_FILE, LIMITS),
             name_servers::script(context),
             unit_file(
                 "kubelet.service",
