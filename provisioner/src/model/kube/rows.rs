@@ -130,7 +130,12 @@ impl Summary {
     /// Why it still exists, if it has been deleted.
     pub(crate) fn deletion_obstacle(&self) -> Option<String> {
         let Self { kind, name, .. } = self;
-        self.is_terminating.then(|| match self.finalizers.is_empty() {
+        // Kubernetes removes its own finalizers by itself.
+        let is_passing = self
+            .finalizers
+            .iter()
+            .all(|it| it.starts_with("kubernetes.io/"));
+        self.is_terminating.then(|| match is_passing {
             true => format!("{kind} {name} is terminating"),
             false => format!(
                 "{kind} {name} is held by the finalizer {}: if that lasts, repair its controller, or remove the finalizer with `kubectl edit`",
