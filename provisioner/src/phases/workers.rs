@@ -49,7 +49,8 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let first = plan.steps.len();
         plan.components(phase, view, seen);
         let restarts = plan.steps[first..].iter().any(restarts_kubelet);
-        if !restarts && !node.vacated {
+        let changes_runtime = plan.steps[first..].iter().any(restarts_runtime);
+        if !restarts && !changes_runtime && !node.vacated {
             continue;
         }
         let host = &seen.host.name;
@@ -64,7 +65,7 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         }
         if reason.is_some() || node.vacated {
             plan.steps.push(nodes::return_step(phase, host));
-        } else {
+        } else if restarts {
             let (what, reason) = (
                 "wait until its pods are ready",
                 "a restarted kubelet probes them again",
@@ -73,8 +74,14 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             plan.steps
                 .push(Step::new(phase.name, host, what, reason, action));
         }
-        let turn = 1 + turns / view.spec.eviction.max_unavailable;
-        turns += 1;
+        let at_once = view.spec.eviction.max_unavailable;
+        let turn = 1 + turns / at_once;
+        // One worker proves a new runtime before any other gets it.
+        turns += if changes_runtime && turns == 0 {
+            at_once
+        } else {
+            1
+        };
         for step in &mut plan.steps[first..] {
             step.turn = turn;
         }
@@ -135,4 +142,9 @@ fn reason_to_leave(view: &View<'_>, seen: &Seen<'_>, node: &Node) -> Option<&'st
 /// so on all workers, they would lead nowhere.
 pub(super) fn restarts_kubelet(step: &Step) -> bool {
     matches!(&step.action, Action::Component(component, change) if component.name == "kubelet" && change.restart)
+}
+
+/// Its step ends only when the runtime has started a container.
+fn restarts_runtime(step: &Step) -> bool {
+    matches!(&step.action, Action::Component(component, change) if ["containerd", "docker"].contains(&component.name) && change.restart)
 }

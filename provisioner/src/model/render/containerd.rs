@@ -34,10 +34,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         ],
         prunes: Some(image_pulls::DIRECTORY),
         unit: Some("containerd.service"),
-        ready: Some(Probe::Command(vec![
-            layout::program("ctr"),
-            "version".to_owned(),
-        ])),
+        ready: Some(Probe::Command(images::start_container(context, true))),
         // From containerd 2 on it waits for plugins in the last one.
         leaves: ["/var/lib/containerd", "/run/containerd", "/run/nri"]
             .map(|path| Trace::Folder(path.to_owned()))

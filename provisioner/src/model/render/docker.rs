@@ -1,11 +1,10 @@
 //! Docker under kubelet, with a containerd of its own.
 
 use agent::component::{Component, Probe, Trace};
-use agent::layout;
 use serde_json::json;
 
 use super::unit::CommandLine;
-use super::{Context, empty, image_pulls, item, text, unit, unit_file};
+use super::{Context, empty, image_pulls, images, item, text, unit, unit_file};
 
 const CONFIG: &str = "/etc/docker/daemon.json";
 
@@ -50,10 +49,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         ],
         prunes: Some(image_pulls::DIRECTORY),
         unit: Some("docker.service"),
-        ready: Some(Probe::Command(vec![
-            layout::program("docker"),
-            "version".to_owned(),
-        ])),
+        ready: Some(Probe::Command(images::start_container(context, true))),
         leaves: [
             // Its containerd makes this one, whatever it is told.
             "/opt/containerd",

@@ -126,6 +126,32 @@ pub fn repair(context: &Context<'_>, listed: &str) -> Option<(Component, String)
     })
 }
 
+/// The command that succeeds if the runtime starts a container. With `may_lack_image`, also before the first import.
+pub(crate) fn start_container(context: &Context<'_>, may_lack_image: bool) -> Vec<String> {
+    const DOCKER: &str = r#""$1" version >/dev/null || exit; "$1" image inspect "$3" >/dev/null || exit "$4"
+"$1" rm --force gatehouse-check >/dev/null 2>&1
+"$1" run --detach --rm --network=none --name=gatehouse-check "$3" && "$1" rm --force gatehouse-check"#;
+    let (script, client) = match context.stack.runtime {
+        Runtime::Containerd => (include_str!("start_container.sh"), "ctr"),
+        Runtime::Docker => (DOCKER, "docker"),
+    };
+    let (client, runc) = (layout::program(client), layout::program("runc"));
+    let image = full_name(reference(context, "images/pause.tar"));
+    let without_image = if may_lack_image { "0" } else { "1" };
+    [
+        "sh",
+        "-c",
+        script,
+        "sh",
+        &client,
+        &runc,
+        &image,
+        without_image,
+    ]
+    .map(str::to_owned)
+    .into()
+}
+
 /// A reference as containerd stores it: `nginx:1` is `docker.io/library/nginx:1`.
 fn full_name(reference: &str) -> String {
     match reference.split_once('/') {
