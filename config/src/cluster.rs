@@ -3,6 +3,7 @@
 mod edge;
 mod fields;
 mod firewall;
+mod gateway;
 mod image_pulls;
 mod ingress_config;
 mod oidc;
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 pub use edge::{Edge, EdgeRoute};
 pub(crate) use fields::ReadHost;
 pub use firewall::{Firewall, Monitoring, PodEgress};
+pub use gateway::Gateway;
 pub use image_pulls::ImagePulls;
 pub use ingress_config::IngressConfig;
 pub use oidc::Oidc;
@@ -75,6 +77,8 @@ pub struct ClusterSpec {
     pub components: Components,
     /// Add-ons by name, except Linkerd, which is in `components`. The provisioner checks the names.
     pub addons: BTreeMap<String, bool>,
+    /// What serves the host names that no Ingress has.
+    pub gateway: Gateway,
     /// The operator's keys for the ingress controllers' ConfigMaps.
     pub ingress_config: IngressConfig,
     /// How workers pull the images of tenants' pods.
@@ -216,6 +220,7 @@ impl ClusterSpec {
     pub fn too_new_for(&self, version: Version) -> impl Iterator<Item = (&'static str, String)> {
         [
             ("oidc", self.oidc.is_some(), 30),
+            ("gateway", self.gateway == Gateway::Builtin, 31),
             ("pod_security", self.pod_security.is_some(), 25),
         ]
         .into_iter()

@@ -78,6 +78,7 @@ impl Mapping for ClusterSpec {
         let domains = f.defaulted("domains", "The tenant's own host names for applications. Each is served once a TXT record proves its ownership.", list(placed(host_name())).of_length(0..=MAX_DOMAINS), json!([]));
         let oidc = f.optional("oidc", "Login to the API with OpenID Connect. Requires Kubernetes 1.30 or newer. Default: none.", mapping::<Oidc>());
         let pod_security = f.defaulted("pod_security", "The Pod Security level of namespaces that set none. Requires Kubernetes 1.25 or newer.", choice(&[("privileged", None), ("baseline", Some("baseline")), ("restricted", Some("restricted"))]), json!("privileged"));
+        let gateway = f.defaulted("gateway", "What serves the host names that no Ingress has: `true` for the Gateway API with Traefik, which requires Kubernetes 1.31 or newer, or another controller's Service as `NAMESPACE/SERVICE:PORT`.", super::gateway::GatewayKind, json!(false));
         let routers = f.required(
             "routers",
             "The edge routers, at least one. They may reach the API servers and the ingress.",
@@ -299,6 +300,15 @@ impl Mapping for ClusterSpec {
                     "`policies` requires `components.nodeguard`",
                 ),
                 (
+                    "gateway",
+                    gateway
+                        .as_ref()
+                        .is_some_and(|it| *it != super::Gateway::Off)
+                        && (components.ingress == super::Ingress::Off
+                            || edge.as_ref().is_some_and(|it| it.apps.passthrough)),
+                    "requires `components.ingress`, and does not work with `edge.apps.passthrough`",
+                ),
+                (
                     "pod_security",
                     components.linkerd && pod_security.flatten().is_some(),
                     "must be `privileged` with Linkerd, whose pods need NET_ADMIN; label single namespaces instead",
@@ -322,6 +332,7 @@ impl Mapping for ClusterSpec {
             domains: values(domains?),
             oidc: oidc?,
             pod_security: pod_security?,
+            gateway: gateway?,
             router_listeners: routers
                 .iter()
                 .flatten()

@@ -45,6 +45,10 @@ fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
         "domains": list("Your own host names for applications", MAX_DOMAINS),
         "api_allow": list("Address ranges that may reach the API", AddressList::MAX_RANGES),
         "apps_allow": list("Address ranges that may reach applications", AddressList::MAX_RANGES),
+        "gateway": {
+            "description": "true for the Gateway API, or your own controller's Service as NAMESPACE/SERVICE:PORT",
+            "type": ["boolean", "string"],
+        },
         "pod_security": {
             "description": "Pod Security level of namespaces that set none",
             "type": "string",

@@ -11,8 +11,9 @@ use super::invalid;
 use crate::model::rejection::Rejection;
 
 /// Each parameter, and its field.
-pub(super) const FIELDS: [(&str, &str); 5] = [
+pub(super) const FIELDS: [(&str, &str); 6] = [
     ("domains", "domains"),
+    ("gateway", "gateway"),
     ("oidc", "oidc"),
     ("pod_security", "pod_security"),
     ("api_allow", "edge.api.allow"),
@@ -173,6 +174,11 @@ mod tests {
             (
                 json!({"oidc": {"issuer": "https://a.example", "client_id": "a"}}),
                 "parameters.oidc: requires Kubernetes 1.30",
+            ),
+            (json!({"gateway": "a/b;c:80"}), "parameters.gateway: "),
+            (
+                json!({"gateway": true}),
+                "parameters.gateway: requires Kubernetes 1.31",
             ),
             (
                 json!({"pod_security": "strict"}),
