@@ -2,13 +2,15 @@
 
 mod downloads;
 mod image;
+mod lock;
+mod newest;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::Version;
@@ -17,49 +19,79 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 
 pub(crate) use self::downloads::Downloads;
-use crate::model::bundle::{Created, check_output, check_word, create};
-use crate::model::render::addons;
-use crate::model::stack::official::{self, Download, Kubernetes, Place, Release};
+use self::lock::Choice;
+pub(crate) use self::lock::Lock;
+use crate::model::bundle::{Created, check_output, create};
+use crate::model::stack::official::{self, Architecture, Download, Kubernetes, Place, Release};
 
 /// How many files come at once.
 const AT_ONCE: usize = 4;
 
 /// Which releases.
-#[derive(Clone, Debug)]
-pub(crate) struct Order {
-    /// What the others go with.
-    pub kubernetes: Kubernetes,
-    /// Versions of other components, in place of those that are known to go with it.
-    pub versions: BTreeMap<String, String>,
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Order {
+    /// The newest patches that go with this Kubernetes, except where the lock overrides them.
+    Newest(Kubernetes),
+    /// Exactly those of the lock.
+    Locked,
 }
 
-/// Brings the releases here, with our own programs beside them, and packs them.
+/// Downloads the releases, packs them with Gatehouse's binaries from the directory `own`, and records them in `lock`.
 ///
 /// # Errors
 /// A version does not exist, a file is missing or is not what its makers published, or the bundle cannot be written.
-pub(crate) fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Created> {
+pub(crate) fn fetch(
+    order: Order,
+    lock: &mut Lock,
+    downloads: &Downloads,
+    own: Option<&Path>,
+    output: &Path,
+) -> Result<Created> {
     check_output(output)?;
-    for version in order.versions.values() {
-        check_word(version).map_err(|reason| anyhow!("the version {version:?} {reason}"))?;
-    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let kubernetes = runtime.block_on(patch(downloads, order.kubernetes))?;
-    let mut releases = addons::releases(Kubernetes::Patch(kubernetes), &order.versions)
-        .map_err(anyhow::Error::msg)?;
-    releases.retain(|it| {
-        !addons::is_on_request(it.component) || order.versions.contains_key(it.component)
-    });
     let folder = downloads.room()?;
-    own_programs(folder.path())?;
-    runtime.block_on(
+    own_programs(own, lock.architecture, folder.path())?;
+    if let Order::Newest(kubernetes) = order {
+        lock.versions = runtime.block_on(choose(downloads, lock, kubernetes))?;
+        lock.digests.clear();
+    }
+    let releases = official::releases(&lock.versions, lock.architecture);
+    lock.digests = runtime.block_on(
         stream::iter(&releases)
-            .map(|release| bring(downloads, release, folder.path()))
+            .map(|release| bring(downloads, release, lock, folder.path()))
             .buffer_unordered(AT_ONCE)
-            .try_collect::<()>(),
+            .try_concat(),
     )?;
     Ok(create(folder.path(), output)?)
+}
+
+/// The version of each component.
+async fn choose(
+    downloads: &Downloads,
+    lock: &Lock,
+    kubernetes: Kubernetes,
+) -> Result<BTreeMap<String, String>> {
+    let kubernetes = patch(downloads, kubernetes).await?;
+    let choices = lock.choices(kubernetes).map_err(anyhow::Error::msg)?;
+    let resolve = async |(name, choice): (String, Choice)| {
+        let version = match choice {
+            Choice::Exactly(version) => version,
+            Choice::AtLeast(oldest) => {
+                let newest = newest::patch(downloads, &name, oldest, lock.architecture).await;
+                newest
+                    .with_context(|| format!("cannot look for the newest patch of {name}"))?
+                    .to_string()
+            }
+        };
+        anyhow::Ok((name, version))
+    };
+    stream::iter(choices)
+        .map(resolve)
+        .buffer_unordered(AT_ONCE)
+        .try_collect()
+        .await
 }
 
 /// The version that is meant.
@@ -74,18 +106,30 @@ async fn patch(downloads: &Downloads, kubernetes: Kubernetes) -> Result<Version>
         .map_err(|_| anyhow!("{address}: returned {newest:?}, which is not a version"))
 }
 
-/// A release, as a folder that bundles are made of.
-async fn bring(downloads: &Downloads, release: &Release, folder: &Path) -> Result<()> {
+/// A release, as a folder that bundles are made of. It must have the digests in the lock, if any. Returns its own.
+async fn bring(
+    downloads: &Downloads,
+    release: &Release,
+    lock: &Lock,
+    folder: &Path,
+) -> Result<BTreeMap<String, String>> {
+    let locked = |address: &str| lock.digests.get(address).map(String::as_str);
+    let mut digests = BTreeMap::new();
     let place = folder.join(release.component).join(&release.version);
-    for item in release.items {
+    for item in &release.items {
         fs::create_dir_all(place.join(item).parent().unwrap_or(&place))?;
     }
     fs::write(place.join("LICENSE"), release.licence)?;
     match &release.place {
         Place::Files(files) => {
-            let mut wanted: Vec<&str> = release.items.to_vec();
+            let mut wanted: Vec<&str> = release.items.clone();
             for (index, file) in files.iter().enumerate() {
-                let path = checked(downloads, file).await?;
+                let sha256 = match locked(&file.address) {
+                    Some(sha256) => sha256.to_owned(),
+                    None => published_sum(downloads, file).await?,
+                };
+                let path = downloads.file(&file.address, &sha256).await?;
+                digests.insert(file.address.clone(), sha256);
                 if path.extension().is_some_and(|it| it == "gz" || it == "tgz") {
                     unpack(&path, &mut wanted, &place)
                         .with_context(|| path.display().to_string())?;
@@ -99,24 +143,23 @@ async fn bring(downloads: &Downloads, release: &Release, folder: &Path) -> Resul
                 bail!("{component} {version} has no {}", wanted.join(", "));
             }
         }
-        Place::Image(reference) => {
-            let path = image::save(downloads, reference).await?;
-            for item in release.items {
-                link(&path, &place.join(item))?;
-            }
-        }
-        Place::ProgramOfImage(reference) => {
-            let path = image::save(downloads, reference).await?;
-            for item in release.items {
-                image::program(&path, item, &place.join(item))?;
+        Place::Image(reference) | Place::ProgramOfImage(reference) => {
+            let (path, digest) =
+                image::save(downloads, reference, lock.architecture, locked(reference)).await?;
+            digests.extend(digest.map(|it| (reference.clone(), it)));
+            for item in &release.items {
+                match release.place {
+                    Place::Image(_) => link(&path, &place.join(item))?,
+                    _ => image::program(&path, item, &place.join(item))?,
+                }
             }
         }
     }
-    Ok(())
+    Ok(digests)
 }
 
-/// A file that is what its makers say.
-async fn checked(downloads: &Downloads, file: &Download) -> Result<PathBuf> {
+/// The SHA-256 that a file's project publishes.
+async fn published_sum(downloads: &Downloads, file: &Download) -> Result<String> {
     let [host, sums_host] =
         [&file.address, &file.sums].map(|it| it.split('/').nth(2).unwrap_or_default());
     let is_mirrored = |host| {
@@ -133,10 +176,8 @@ async fn checked(downloads: &Downloads, file: &Download) -> Result<PathBuf> {
         }
         sums => sums?,
     };
-    let name = file.address.rsplit('/').next().unwrap_or_default();
-    let sha256 = sum_of(&sums, name)
-        .with_context(|| format!("{}: lists no SHA-256 for {name}", file.sums))?;
-    downloads.file(&file.address, &sha256).await
+    let name = file.name();
+    sum_of(&sums, name).with_context(|| format!("{}: lists no SHA-256 for {name}", file.sums))
 }
 
 /// A file's SHA-256 in what `sha256sum` wrote, in a file that holds nothing else, or in what GitHub says of a release.
@@ -192,9 +233,19 @@ fn link(from: &Path, to: &Path) -> Result<()> {
         .with_context(|| to.display().to_string())
 }
 
-/// This program, and those that were installed with it.
-fn own_programs(folder: &Path) -> Result<()> {
-    let own = std::env::current_exe()?;
+/// Gatehouse's binaries: those in `directory`, or else this one and those beside it.
+fn own_programs(directory: Option<&Path>, architecture: Architecture, folder: &Path) -> Result<()> {
+    let own = match directory {
+        Some(directory) => directory.join("provisioner"),
+        None if architecture == Architecture::OWN => std::env::current_exe()?,
+        None => bail!(
+            "a bundle for {0} needs Gatehouse's binaries for {0}: name their directory with --binaries",
+            architecture.name()
+        ),
+    };
+    if !own.is_file() {
+        bail!("{} is missing", own.display());
+    }
     let place = folder.join("gatehouse").join(env!("CARGO_PKG_VERSION"));
     fs::create_dir_all(&place)?;
     fs::write(place.join("LICENSE"), env!("CARGO_PKG_LICENSE"))?;

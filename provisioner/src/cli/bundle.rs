@@ -1,19 +1,23 @@
 //! `provisioner bundle`: packs what is installed, and looks whether it is whole.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, Subcommand};
-use daemon::{output, table};
+use daemon::files::Replacement;
+use daemon::{output, table, timestamp};
 use indicatif::HumanBytes;
 use reqwest::Url;
 use serde_json::json;
 
-use crate::fetch::{Downloads, Order, fetch};
+use crate::fetch::{Downloads, Lock, Order, fetch};
 use crate::model::bundle::{self, Bundle, Item, LeftOut, Problem};
-use crate::model::render::addons;
-use crate::model::stack::official::{Kubernetes, Place, Release};
+use crate::model::input::read_as;
+use crate::model::stack::components;
+use crate::model::stack::official::{self, Architecture, Kubernetes, Place, Release};
 
 /// How many files that were left out are named.
 const NAMED: usize = 10;
@@ -21,9 +25,11 @@ const NAMED: usize = 10;
 const CREATE: &str = "\
 Packs every binary and image of a cluster into one bundle, so that its hosts download none of them.
 
-With --kubernetes, it downloads the upstream releases and checks each file against its published SHA-256. Images are \
-resolved by tag on the first download. Downloads are retried and resumed, and are cached in --downloads for the next run. \
-HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE are honoured.
+Without a directory, it downloads the newest patch of each upstream release, and checks each file against its published \
+SHA-256. Downloads are retried and resumed, and are cached in --downloads for the next run. HTTPS_PROXY, NO_PROXY and \
+SSL_CERT_FILE are honoured.
+
+The lock file records the versions, their digests and --with. The next run keeps those overrides, and --locked repeats it all.
 
 With a directory, it packs your own releases. Unpack each one into COMPONENT/VERSION, with its binaries at the paths that \
 they should have in the bundle. Binaries and images are detected by content; other files, including compressed ones, are \
@@ -32,10 +38,10 @@ contains the SPDX identifier. The same releases always produce the same bytes.";
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
-  provisioner bundle create --kubernetes 1.34.3 --output bundle.tar
-      Download Kubernetes 1.34.3 and the matching components.
-  provisioner bundle create --kubernetes 1.34.3 --from /media/releases --output bundle.tar
-      The same, air-gapped: /media/releases is a copy of another machine's --downloads.
+  provisioner bundle create --kubernetes 1.34 --output bundle.tar
+      Download the newest patch of Kubernetes 1.34 and of the matching components.
+  provisioner bundle create --locked --from /media/releases --output bundle.tar
+      The same bundle again, air-gapped: /media/releases is a copy of another machine's --downloads.
 
 Your own releases:
   mkdir -p releases/etcd/3.5.30 releases/cni/1.7.1/cni releases/pause/3.10/images
@@ -61,7 +67,7 @@ enum BundleCommand {
     Create(CreateArgs),
     /// List the upstream releases for a Kubernetes version, and their sources
     ///
-    /// TESTED is the newest version that has run in a cluster; `-` means that only a test double has.
+    /// VERSION is the oldest patch that `bundle create` takes. TESTED is the newest version that has run in a cluster; `-` means that only a test double has.
     List(ListArgs),
     /// List a bundle's contents, and check every item against its checksum
     ///
@@ -72,31 +78,34 @@ enum BundleCommand {
 #[derive(Debug, Args)]
 struct CreateArgs {
     /// Directory of your own releases, unpacked into COMPONENT/VERSION
-    #[arg(
-        value_name = "DIR",
-        required_unless_present = "kubernetes",
-        conflicts_with = "kubernetes"
-    )]
+    #[arg(value_name = "DIR")]
     releases: Option<PathBuf>,
-    /// Download the upstream releases for this Kubernetes version: 1.34.3, or 1.34 for its newest patch
-    #[arg(long, value_name = "VERSION")]
+    /// The Kubernetes version: 1.34.3, or 1.34 for its newest patch. Default: the minor version in the lock file, or that of `bundle list`
+    #[arg(long, value_name = "VERSION", conflicts_with = "releases")]
     kubernetes: Option<Kubernetes>,
-    /// Override the version that `bundle list` shows for a component, such as etcd=3.6.18. May be repeated
-    #[arg(long = "with", value_name = "COMPONENT=VERSION", requires = "kubernetes", value_parser = pair)]
+    /// Override a component's version: etcd=3.6.18, containerd=2.4 for its newest patch, traefik=none or etcd=default. May be repeated
+    #[arg(long = "with", value_name = "COMPONENT=VERSION", conflicts_with = "releases", value_parser = pair)]
     versions: Vec<(String, String)>,
+    /// The hosts' architecture. Default: that in the lock file, or this machine's
+    #[arg(long, value_name = "ARCH", conflicts_with = "releases")]
+    arch: Option<Architecture>,
+    /// Directory with Gatehouse's binaries for that architecture. Default: this binary's
+    #[arg(long, value_name = "DIR", conflicts_with = "releases")]
+    binaries: Option<PathBuf>,
+    /// The lock file. Default: bundle.lock in the output's directory
+    #[arg(long, value_name = "FILE", conflicts_with = "releases")]
+    lock: Option<PathBuf>,
+    /// Take exactly the versions and digests in the lock file
+    #[arg(long, conflicts_with_all = ["releases", "kubernetes", "versions", "arch"])]
+    locked: bool,
     /// Read all releases from this directory, without network access
-    #[arg(long, value_name = "DIR", requires = "kubernetes")]
+    #[arg(long, value_name = "DIR", conflicts_with = "releases")]
     from: Option<PathBuf>,
     /// Use a mirror for a host, such as registry.k8s.io=https://mirror.example.org/k8s. May be repeated
-    #[arg(long = "mirror", value_name = "HOST=URL", requires = "kubernetes", conflicts_with = "from", value_parser = mirror)]
+    #[arg(long = "mirror", value_name = "HOST=URL", conflicts_with_all = ["releases", "from"], value_parser = mirror)]
     mirrors: Vec<(String, Url)>,
     /// Download cache; default: gatehouse/releases in $XDG_CACHE_HOME or ~/.cache
-    #[arg(
-        long,
-        value_name = "DIR",
-        requires = "kubernetes",
-        conflicts_with = "from"
-    )]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["releases", "from"])]
     downloads: Option<PathBuf>,
     /// Output path: a tar archive if it ends in .tar, otherwise a new directory
     #[arg(long, short, value_name = "FILE|DIR")]
@@ -106,7 +115,7 @@ struct CreateArgs {
 #[derive(Debug, Args)]
 struct ListArgs {
     /// Kubernetes version: 1.34.3, or 1.34, whose patch is shown as x; `bundle create` looks up the newest one
-    #[arg(value_name = "VERSION", default_value = "1.34.3")]
+    #[arg(value_name = "VERSION", default_value_t = Kubernetes::Patch(components::default_kubernetes()))]
     kubernetes: Kubernetes,
     /// Print JSON
     #[arg(long)]
@@ -132,19 +141,79 @@ pub(super) fn run(args: &BundleArgs) -> anyhow::Result<u8> {
 }
 
 fn create(args: &CreateArgs) -> anyhow::Result<u8> {
-    let created = match (&args.releases, args.kubernetes) {
-        (Some(releases), _) => bundle::create(releases, &args.output)?,
-        (None, kubernetes) => {
-            let order = Order {
-                kubernetes: kubernetes.context("specify a releases directory or --kubernetes")?,
-                versions: args.versions.iter().cloned().collect(),
-            };
-            fetch(&order, &downloads(args)?, &args.output)?
-        }
+    let created = match &args.releases {
+        Some(releases) => bundle::create(releases, &args.output)?,
+        None => download(args)?,
     };
     output::complain(&left_out(&created.left_out));
     output::print(&table(&created.items))?;
+    output::warn(&advisories(&created.items));
     Ok(0)
+}
+
+fn download(args: &CreateArgs) -> anyhow::Result<bundle::Created> {
+    let path = args
+        .lock
+        .clone()
+        .unwrap_or_else(|| args.output.with_file_name("bundle.lock"));
+    let mut lock = if path.exists() {
+        let text = read_as(&path, |text, _| Ok(text.to_owned()))?;
+        Lock::parse(&text)
+            .map_err(|reason| anyhow!("{}: {reason}; correct or delete it", path.display()))?
+    } else {
+        ensure!(
+            !args.locked,
+            "{} does not exist: run without --locked, or name it with --lock",
+            path.display()
+        );
+        Lock::new(Architecture::OWN)
+    };
+    for (name, value) in &lock.overrides {
+        if args.versions.iter().all(|it| it.0 != *name) {
+            output::complain(&format!(
+                "{} keeps --with {name}={value}; to undo that, add --with {name}=default\n",
+                path.display()
+            ));
+        }
+    }
+    for (name, value) in &args.versions {
+        lock.set(name, value).map_err(anyhow::Error::msg)?;
+    }
+    lock.architecture = args.arch.unwrap_or(lock.architecture);
+    let order = match args.locked {
+        true => Order::Locked,
+        false => Order::Newest(args.kubernetes.unwrap_or_else(|| lock.kubernetes())),
+    };
+    let created = fetch(
+        order,
+        &mut lock,
+        &downloads(args)?,
+        args.binaries.as_deref(),
+        &args.output,
+    )?;
+    if !args.locked {
+        write_lock(&lock, &path)
+            .with_context(|| format!("the bundle is written, but {} is not", path.display()))?;
+    }
+    Ok(created)
+}
+
+fn write_lock(lock: &Lock, path: &Path) -> std::io::Result<()> {
+    let mut file = Replacement::begin(path, 0o644)?;
+    writeln!(file, "{:#}", json!(lock))?;
+    file.finish()
+}
+
+/// The components that are out of support or have a known fault.
+fn advisories(items: &[Item]) -> Vec<String> {
+    let versions = items
+        .iter()
+        .map(|it| (it.name.clone(), it.version.clone()))
+        .collect();
+    let today = timestamp::date(SystemTime::now());
+    components::among(&versions)
+        .filter_map(|(it, version)| it.advisory(version, &today))
+        .collect()
 }
 
 fn downloads(args: &CreateArgs) -> anyhow::Result<Downloads> {
@@ -184,8 +253,8 @@ fn mirror(text: &str) -> Result<(String, Url), String> {
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<u8> {
-    let none = BTreeMap::new();
-    let releases = addons::releases(args.kubernetes, &none).map_err(anyhow::Error::msg)?;
+    let versions = official::defaults(args.kubernetes).map_err(anyhow::Error::msg)?;
+    let releases = official::releases(&versions, Architecture::OWN);
     if args.json {
         output::print(&format!("{:#}\n", json!({"releases": releases})))?;
         return Ok(0);
@@ -222,6 +291,7 @@ fn verify(args: &VerifyArgs) -> anyhow::Result<u8> {
     } else {
         output::print(&table(bundle.items()))?;
         output::complain(&told(&problems, bundle.items().len()));
+        output::warn(&advisories(bundle.items()));
     }
     Ok(u8::from(!problems.is_empty()))
 }

@@ -3,18 +3,19 @@
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
-use config::cluster::ClusterSpec;
+use config::cluster::{ClusterSpec, Version};
 use config::net::parse_ip_address;
 use daemon::output;
 
 use super::OK;
+use crate::model::bundle::Bundle;
 use crate::model::render::addons;
 use crate::model::render::registrar::{api_name, apps_pattern};
-use crate::model::stack::Stack;
+use crate::model::stack::{self, Stack, components};
 use crate::planning::survey::read_spec;
 
 /// Settings that most clusters need sooner or later.
@@ -48,9 +49,9 @@ pub(super) struct InitArgs {
     /// Address from which a router connects to the hosts. May be repeated
     #[arg(long = "router", value_name = "ADDRESS", required = true, value_parser = parse_ip_address)]
     routers: Vec<IpAddr>,
-    /// Kubernetes version; the bundle must have the same
-    #[arg(long, value_name = "VERSION", default_value = "1.34.3")]
-    kubernetes: String,
+    /// Kubernetes version; the bundle must have the same. Default: that of bundle.tar beside the file, or else that of `bundle list`
+    #[arg(long, value_name = "VERSION")]
+    kubernetes: Option<String>,
     /// The file to write. It must not exist
     #[arg(long, short, value_name = "FILE", default_value = "cluster.yaml")]
     file: PathBuf,
@@ -115,9 +116,20 @@ fn summary(spec: &ClusterSpec) -> Result<String> {
     ))
 }
 
+/// The Kubernetes version of `bundle.tar` in the directory of a new file, or else the default.
+pub(super) fn kubernetes_beside(file: &Path) -> Version {
+    let bundle = Bundle::open(&file.with_file_name("bundle.tar")).ok();
+    let version = bundle.and_then(|it| stack::numbers(&it.item("kubelet")?.version));
+    version.unwrap_or_else(components::default_kubernetes)
+}
+
 fn text(args: &InitArgs) -> String {
+    let kubernetes = args
+        .kubernetes
+        .clone()
+        .unwrap_or_else(|| kubernetes_beside(&args.file).to_string());
     let [name, zone, version] =
-        [&args.name, &args.zone, &args.kubernetes].map(|it| serde_json::Value::from(it.as_str()));
+        [&args.name, &args.zone, &kubernetes].map(|it| serde_json::Value::from(it.as_str()));
     let hosts = |role: &str, addresses: &[IpAddr]| -> String {
         let host =
             |(number, address)| format!("  - {{name: {role}-{number}, address: \"{address}\"}}\n");
@@ -167,7 +179,7 @@ mod tests {
             masters: vec!["10.0.7.11".parse().unwrap()],
             workers: workers.iter().map(|it| it.parse().unwrap()).collect(),
             routers: vec!["fd00::1".parse().unwrap()],
-            kubernetes: "v1.34.3".to_owned(),
+            kubernetes: Some("v1.34.3".to_owned()),
             file,
         }
     }

@@ -138,6 +138,14 @@ impl Downloads {
         Ok(text)
     }
 
+    /// A short text that is not kept. `None` if the server refuses it for good, or there is no internet.
+    pub(super) async fn text_if_exists(&self, address: &str) -> Result<Option<String>> {
+        match &self.internet {
+            Some(internet) => if_exists(async || internet.short(address).await).await,
+            None => Ok(None),
+        }
+    }
+
     /// A file whose SHA-256 is known.
     pub(super) async fn file(&self, address: &str, sha256: &str) -> Result<PathBuf> {
         let path = self.place(address);
@@ -375,6 +383,17 @@ pub(super) async fn retry<T>(request: impl AsyncFn() -> Result<T, Failure>) -> R
             Err(Failure::Passing(error) | Failure::Final(error)) => return Err(error),
         }
     }
+}
+
+/// As [`retry`], with `None` for a final refusal such as 404.
+pub(super) async fn if_exists<T>(
+    request: impl AsyncFn() -> Result<T, Failure>,
+) -> Result<Option<T>> {
+    retry(async || match request().await {
+        Err(Failure::Final(_)) => Ok(None),
+        other => other.map(Some),
+    })
+    .await
 }
 
 /// Longer each time.

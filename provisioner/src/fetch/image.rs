@@ -10,38 +10,104 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use oci_client::client::{BlobResponse, ClientConfig, ClientProtocol};
 use oci_client::errors::{OciDistributionError, OciErrorCode};
-use oci_client::manifest::{OciDescriptor, OciImageManifest};
+use oci_client::manifest::{ImageIndexEntry, OciDescriptor, OciImageManifest};
 use oci_client::secrets::RegistryAuth;
 use oci_client::{Client, Reference, RegistryOperation};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::downloads::{Downloads, Failure, Mirrors, Rest, retry};
+use super::downloads::{Downloads, Failure, Mirrors, Rest, if_exists, retry};
 use crate::model::bundle::{header, image, layers};
+use crate::model::stack::official::Architecture;
 
-/// The image of a reference such as `registry.k8s.io/pause:3.10.2`, in a file.
-pub(super) async fn save(downloads: &Downloads, reference: &str) -> Result<PathBuf> {
-    let path = downloads.place(&format!("oci://{reference}.tar"));
+/// The image of a reference such as `registry.k8s.io/pause:3.10.2`, in a file, and its manifest's digest. Without a `locked`
+/// digest, the tag is resolved again: projects rebuild their images with security fixes.
+pub(super) async fn save(
+    downloads: &Downloads,
+    reference: &str,
+    architecture: Architecture,
+    locked: Option<&str>,
+) -> Result<(PathBuf, Option<String>)> {
+    let path = place(downloads, reference);
+    let saved = digest_in(&path);
     let Some(internet) = downloads.internet() else {
         let file = File::open(&path).with_context(|| {
             let path = path.display();
             format!("{path} is missing: create it with `docker save {reference}`")
         })?;
+        if let Some(locked) = locked.filter(|it| saved.as_deref() != Some(it)) {
+            bail!(
+                "{}: is not the locked image {locked}: download that, or run without --locked",
+                path.display()
+            );
+        }
         return match image::reference(file) {
-            Ok(Some(found)) if found == reference => Ok(path),
+            Ok(Some(found)) if found == reference => Ok((path, saved)),
             Ok(Some(other)) => bail!("{}: is {other}, not {reference}", path.display()),
             Ok(None) => bail!("{}: is not an image archive", path.display()),
             Err(reason) => bail!("{}: {reason}", path.display()),
         };
     };
-    // A tag can move. Keeping what was downloaded makes the same command give the same bundle, and spares rate limits.
-    let saved = File::open(&path).ok().map(image::reference);
-    if matches!(saved, Some(Ok(Some(found))) if found == reference) {
-        return Ok(path);
+    let (client, asked) = registry(&internet.mirrors, reference, architecture)?;
+    let digest = match locked {
+        Some(digest) => digest.to_owned(),
+        None => resolve(&client, &asked)
+            .await
+            .with_context(|| asked.to_string())?,
+    };
+    if saved.as_ref() != Some(&digest) {
+        let pulled = pull(downloads, &client, &asked, reference, &digest, &path);
+        pulled.await.with_context(|| asked.to_string())?;
     }
-    let (client, asked) = registry(&internet.mirrors, reference)?;
-    let pulled = pull(downloads, &client, &asked, reference, &path);
-    pulled.await.with_context(|| asked.to_string())?;
-    Ok(path)
+    Ok((path, Some(digest)))
+}
+
+/// Whether the tag exists.
+pub(super) async fn exists(downloads: &Downloads, reference: &str) -> Result<bool> {
+    let Some(internet) = downloads.internet() else {
+        return Ok(place(downloads, reference).exists());
+    };
+    let (client, asked) = registry(&internet.mirrors, reference, Architecture::OWN)?;
+    let found = if_exists(async || {
+        log_in(&client, &asked).await?;
+        let digest = client
+            .fetch_manifest_digest(&asked, &RegistryAuth::Anonymous)
+            .await;
+        digest.map_err(failure)
+    });
+    Ok(found.await.with_context(|| asked.to_string())?.is_some())
+}
+
+fn place(downloads: &Downloads, reference: &str) -> PathBuf {
+    downloads.place(&format!("oci://{reference}.tar"))
+}
+
+/// The manifest digest of a saved image. Older versions of `docker save` record none.
+fn digest_in(path: &Path) -> Option<String> {
+    let mut archive = tar::Archive::new(File::open(path).ok()?);
+    let mut entries = archive.entries_with_seek().ok()?.map_while(Result::ok);
+    let index = entries.find(|it| it.path().is_ok_and(|it| it == Path::new("index.json")))?;
+    let index: Value = serde_json::from_reader(index).ok()?;
+    index["manifests"][0]["digest"].as_str().map(str::to_owned)
+}
+
+/// Left to itself, the client hides a failed token request behind "not authorized".
+async fn log_in(client: &Client, image: &Reference) -> Result<(), Failure> {
+    let token = client
+        .auth(image, &RegistryAuth::Anonymous, RegistryOperation::Pull)
+        .await;
+    token.map(drop).map_err(failure)
+}
+
+/// The digest that the tag has at this moment, for the client's architecture.
+async fn resolve(client: &Client, image: &Reference) -> Result<String> {
+    retry(async || {
+        log_in(client, image).await?;
+        let manifest = client
+            .pull_image_manifest(image, &RegistryAuth::Anonymous)
+            .await;
+        manifest.map(|(_, digest)| digest).map_err(failure)
+    })
+    .await
 }
 
 async fn pull(
@@ -49,24 +115,17 @@ async fn pull(
     client: &Client,
     asked: &Reference,
     reference: &str,
+    digest: &str,
     path: &Path,
 ) -> Result<()> {
     let anybody = RegistryAuth::Anonymous;
-    // First which image it is at this moment and for this machine, then that very one.
-    let (_, digest) = retry(async || {
-        // Left to itself, the client hides a failed token request behind "not authorized".
-        let token = client.auth(asked, &anybody, RegistryOperation::Pull).await;
-        token.map_err(failure)?;
-        let manifest = client.pull_image_manifest(asked, &anybody).await;
-        manifest.map_err(failure)
-    })
-    .await?;
-    let exact = asked.clone_with_digest(digest.clone());
+    let exact = asked.clone_with_digest(digest.to_owned());
     let kinds = [
         oci_client::manifest::OCI_IMAGE_MEDIA_TYPE,
         oci_client::manifest::IMAGE_MANIFEST_MEDIA_TYPE,
     ];
     let (manifest, _) = retry(async || {
+        log_in(client, &exact).await?;
         let manifest = client.pull_manifest_raw(&exact, &anybody, &kinds).await;
         manifest.map_err(failure)
     })
@@ -86,15 +145,28 @@ async fn pull(
         }
         blobs.push((format!("blobs/sha256/{sha256}"), file));
     }
-    write(path, reference, &digest, &manifest, &parts, &blobs)
+    write(path, reference, digest, &manifest, &parts, &blobs)
         .with_context(|| path.display().to_string())?;
     fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())
 }
 
 /// Whom to ask, and for what: a mirror has the same images, maybe below a folder of its own.
-fn registry(mirrors: &Mirrors, reference: &str) -> Result<(Client, Reference)> {
+fn registry(
+    mirrors: &Mirrors,
+    reference: &str,
+    architecture: Architecture,
+) -> Result<(Client, Reference)> {
     let wanted: Reference = reference.parse()?;
+    let fits = move |entry: &&ImageIndexEntry| {
+        let mut platform = entry.platform.iter();
+        platform.any(|it| {
+            it.os.to_string() == "linux" && it.architecture.to_string() == architecture.name()
+        })
+    };
     let mut config = ClientConfig {
+        platform_resolver: Some(Box::new(move |all| {
+            all.iter().find(fits).map(|it| it.digest.clone())
+        })),
         connect_timeout: Some(super::downloads::CONNECT),
         read_timeout: Some(super::downloads::SILENCE),
         ..ClientConfig::default()

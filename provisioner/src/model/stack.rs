@@ -1,6 +1,7 @@
 //! The one table of what clusters are made of: parts, where they run, what of the bundle they need, which versions go
 //! together. [`render`](crate::model::render) makes components out of it.
 
+pub(crate) mod components;
 mod flags;
 pub mod ingress;
 pub mod mutual_tls;
@@ -37,6 +38,8 @@ pub struct Stack {
     pub linkerd: bool,
     /// Versions of the bundle's programs, by item.
     pub versions: BTreeMap<String, String>,
+    /// The SHA-256 of the bundle's images, by item.
+    pub image_digests: BTreeMap<String, String>,
     /// Whether the bundle's Gatehouse binaries predate default deny, mutual TLS and WireGuard, and would reject their fields.
     pub has_old_binaries: bool,
     /// Whether the bundle's node guard can enforce NetworkPolicies.
@@ -75,6 +78,7 @@ impl Stack {
             mutual_tls: mutual_tls::MutualTls::default(),
             linkerd: spec.components.linkerd,
             versions: versions.clone(),
+            image_digests: BTreeMap::new(),
             has_old_binaries: false,
             supports_network_policy: true,
             supports_edge_role: true,

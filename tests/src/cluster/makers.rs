@@ -170,7 +170,7 @@ impl Makers {
                 let line = match release["component"].as_str() {
                     Some("kubernetes") => sum,
                     // Only GitHub says it.
-                    Some("linkerd") => {
+                    Some("linkerd" | "gateway-api") => {
                         json!({"assets": [{"name": name, "digest": format!("sha256:{sum}")}]})
                             .to_string()
                     }
@@ -186,7 +186,11 @@ impl Makers {
         Ok(())
     }
 
-    fn push(&self, reference: &str, saved: &Path) -> Result<()> {
+    /// Publishes a saved image under this reference, in place of any other.
+    ///
+    /// # Errors
+    /// If the registry refuses it.
+    pub fn push(&self, reference: &str, saved: &Path) -> Result<()> {
         let mut parts = BTreeMap::new();
         for entry in tar::Archive::new(File::open(saved)?).entries()? {
             let mut entry = entry?;

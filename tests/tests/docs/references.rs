@@ -4,6 +4,7 @@ mod access_log;
 mod commands;
 mod limits;
 mod metrics;
+mod versions;
 
 use std::fs;
 

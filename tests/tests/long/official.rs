@@ -192,6 +192,9 @@ fn official_releases_become_a_current_cluster() {
                 "--with={component}={}",
                 release["version"].as_str().unwrap()
             ));
+        } else if ["traefik", "gateway-api"].contains(&component.as_str()) {
+            with.push(format!("--with={component}=none"));
+            *release = serde_json::json!({});
         } else if let Some(version) = versions.get(component.as_str())
             && component != "kubernetes"
             && component != "flannel"

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use harness::cluster::bundle;
 use harness::cluster::images::Image;
 use harness::cluster::makers::{Makers, Stock};
 use harness::program;
@@ -78,8 +79,12 @@ impl Scene {
 
     /// Makes a bundle of what the mirrors have.
     fn create(&self, files: &str, output: &str) -> Output {
+        self.create_with(&["--kubernetes=1.37"], files, output)
+    }
+
+    fn create_with(&self, flags: &[&str], files: &str, output: &str) -> Output {
         let mirrors = self.makers.arguments(files);
-        let mut line = vec!["bundle", "create", "--kubernetes=1.37"];
+        let mut line = [&["bundle", "create"], flags].concat();
         line.extend(["--downloads=downloads", "--output", output]);
         line.extend(mirrors.iter().map(String::as_str));
         self.provisioner(&line)
@@ -146,7 +151,7 @@ fn a_bundle_is_made_of_official_releases_and_again_without_them() {
     fs::write(part, &bytes[..60_000]).unwrap();
     let log = scene.at("access.log");
     fs::write(&log, "").unwrap();
-    well(&scene.create(&files, "three.tar"));
+    well(&scene.create_with(&["--locked"], &files, "three.tar"));
     let log = fs::read_to_string(log).unwrap().to_lowercase();
     let of_files = log
         .lines()
@@ -158,6 +163,79 @@ fn a_bundle_is_made_of_official_releases_and_again_without_them() {
     assert!(one == fs::read(scene.at("three.tar")).unwrap());
 }
 
+#[test]
+fn each_run_takes_the_newest_patch_and_keeps_overrides_and_a_locked_one_repeats() {
+    let scene = Scene::new();
+    let files = scene.makers.files();
+    let versions = |flags: &[&str], output: &str| {
+        well(&scene.create_with(flags, &files, output));
+        let found = scene
+            .provisioner(&["bundle", "verify", output, "--json"])
+            .stdout;
+        serde_json::from_str::<Value>(&found).unwrap()["versions"].take()
+    };
+    let first = versions(&["--kubernetes=1.37", "--with=traefik=none"], "first.tar");
+    assert!(
+        first["traefik"].is_null() && first["gateway-api"].is_string(),
+        "{first}"
+    );
+    fs::copy(scene.at("bundle.lock"), scene.at("first.lock")).unwrap();
+
+    // The next patch of runc is skipped, and DNS gets a rebuild of its tag.
+    let old = first["runc"].as_str().unwrap();
+    let (minor, patch) = old.rsplit_once('.').unwrap();
+    let new = format!("{minor}.{}", patch.parse::<u16>().unwrap() + 2);
+    let directory = |version: &str| {
+        scene
+            .makers
+            .file(&scene.makers.address_of("runc").replace(old, version))
+            .with_file_name("")
+    };
+    Tool::new("cp")
+        .args(["-r"])
+        .args([directory(old), directory(&new)])
+        .succeed()
+        .unwrap();
+    Image::new("dns", &["rebuilt"])
+        .save(&scene.at("rebuilt.tar"))
+        .unwrap();
+    let reference = format!(
+        "registry.k8s.io/coredns/coredns:v{}",
+        first["coredns"].as_str().unwrap()
+    );
+    scene
+        .makers
+        .push(&reference, &scene.at("rebuilt.tar"))
+        .unwrap();
+
+    let second = versions(&[], "second.tar");
+    assert!(
+        second["runc"] == new && second["traefik"].is_null() && second["kubernetes"] == KUBERNETES,
+        "{second}"
+    );
+    let dns = |name| bundle::describe(&scene.at(name), "images/dns.tar").unwrap()["sha256"].take();
+    assert_ne!(dns("first.tar"), dns("second.tar"));
+    assert_eq!(
+        versions(&[&format!("--with=runc={old}")], "pinned.tar")["runc"],
+        old
+    );
+    assert_eq!(versions(&[], "still-pinned.tar")["runc"], old);
+
+    versions(&["--locked", "--lock=first.lock"], "again.tar");
+    assert!(fs::read(scene.at("first.tar")).unwrap() == fs::read(scene.at("again.tar")).unwrap());
+    let other = if cfg!(target_arch = "aarch64") {
+        "--arch=amd64"
+    } else {
+        "--arch=arm64"
+    };
+    assert!(
+        scene
+            .create_with(&[other], &files, "other.tar")
+            .stderr
+            .contains("--binaries")
+    );
+}
+
 /// Sends some of a file and hangs up.
 fn cut(folder: &Path, conversation: &mut Conversation) -> std::io::Result<()> {
     const MOST: usize = 40_000;
@@ -166,7 +244,10 @@ fn cut(folder: &Path, conversation: &mut Conversation) -> std::io::Result<()> {
     };
     let request = String::from_utf8_lossy(&request).into_owned();
     let path = request.split(' ').nth(1).unwrap_or_default();
-    let bytes = fs::read(folder.join(path.trim_start_matches('/')))?;
+    let Ok(bytes) = fs::read(folder.join(path.trim_start_matches('/'))) else {
+        return conversation
+            .send("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    };
     let range = request.to_lowercase();
     let range = range.split_once("range: bytes=").map(|(_, range)| range);
     let from = range.and_then(|it| it.split('-').next()?.parse().ok());
@@ -277,7 +358,11 @@ fn images_are_retried_resumed_and_kept_like_files() {
         let mut line = vec![
             "bundle",
             "create",
-            "--kubernetes=1.37",
+            if output == "one.tar" {
+                "--kubernetes=1.37"
+            } else {
+                "--locked"
+            },
             "--downloads=downloads",
             "--output",
             output,

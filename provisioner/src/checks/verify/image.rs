@@ -5,7 +5,7 @@ use std::io;
 use agent::sha256;
 use serde_json::json;
 
-use crate::model::stack::official::architecture;
+use crate::model::stack::official::Architecture;
 
 const PROBE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/probe"));
 
@@ -26,7 +26,7 @@ impl Image {
     pub(super) fn new() -> io::Result<Self> {
         let layer = archive(&[(&BINARY[1..], PROBE)])?;
         let config = json!({
-            "architecture": architecture(),
+            "architecture": Architecture::OWN,
             "os": "linux",
             "config": {"Entrypoint": [BINARY, "serve"]},
             "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", sha256::of(&layer))]},

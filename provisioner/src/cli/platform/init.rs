@@ -46,6 +46,7 @@ impl InitArgs {
                     .map(|(it, number)| format!("{start}-{number}, address: \"{it}\"}}\n")),
             )
         };
+        let kubernetes = crate::cli::init::kubernetes_beside(file);
         let lines = EXAMPLE.split_inclusive('\n').skip(1).map(|line| {
             match line.split_once("-1, address") {
                 Some((start, _)) => hosts(
@@ -56,6 +57,9 @@ impl InitArgs {
                         &self.pool
                     },
                 ),
+                None if line.contains("{kubernetes:") => {
+                    format!("    - {{kubernetes: \"{kubernetes}\", bundle: bundle.tar}}\n")
+                }
                 None => line.replace("k8s.example.org", self.zone.as_str()),
             }
         });

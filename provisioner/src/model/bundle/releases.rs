@@ -98,7 +98,7 @@ impl Found {
         Ok(folders)
     }
 
-    /// Everything in a release's folder that is a program or an image.
+    /// Everything in a release's folder that is a program, an image or a manifest.
     fn items(
         &mut self,
         folder: &Path,
@@ -125,6 +125,9 @@ impl Found {
             }
             match Content::of(&path).map_err(|error| io_error(&path, error))? {
                 Content::Other(_) if is_licence(&file) => {}
+                Content::Other(_) if prefix == "manifests/" && file.ends_with(".yaml") => {
+                    self.add(name, path, release, None, None)?;
+                }
                 Content::Other(reason) => self.leave_out(format!("{place}{name}"), reason),
                 Content::Refused(reason) => self.faults.push(format!("{place}{name} {reason}")),
                 Content::Program(architecture) => {

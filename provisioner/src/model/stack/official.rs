@@ -1,19 +1,17 @@
-//! Official releases: which versions make a cluster together, and where their makers have them. Looked up in 2026.
+//! The upstream releases of a bundle, and their addresses.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use config::cluster::Version;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
+use super::components::{self, Artifact, Component, Source};
 
 /// The oldest minor release of Kubernetes that official releases are packed for. Before, kube-proxy runs `conntrack`, which
 /// its makers have as sources only.
 const OLDEST: u16 = super::WITHOUT_CONNTRACK;
-
-/// The first minor release of Kubernetes that gets the table's etcd, and the etcd of older ones.
-const WITH_ETCD_3_6: u16 = 34;
-const ETCD_3_5: &str = "3.5.33";
 
 /// The Kubernetes that somebody asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +55,7 @@ pub struct Release {
     /// Its licence, as an SPDX expression.
     pub licence: &'static str,
     /// What is taken of it.
-    pub items: &'static [&'static str],
+    pub items: Vec<&'static str>,
     /// Where it is.
     #[serde(flatten)]
     pub place: Place,
@@ -84,123 +82,41 @@ pub struct Download {
     pub sums: String,
 }
 
-/// A [`Release`] with placeholders.
-pub(crate) struct Row {
-    pub component: &'static str,
-    pub version: &'static str,
-    pub tested: Option<&'static str>,
-    pub licence: &'static str,
-    pub items: &'static [&'static str],
-    pub place: Template,
+impl Download {
+    /// The file's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.address.rsplit('/').next().unwrap_or_default()
+    }
 }
 
-/// Where a release is. `{version}`, `{arch}` and `{item}` are filled in.
-pub(crate) enum Template {
-    /// One file for each item if `{item}` is in the address, else one for all.
-    Files(&'static str, &'static str),
-    Image(&'static str),
-    ProgramOfImage(&'static str),
+/// The hosts' CPU architecture, by Go's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Architecture {
+    /// x86-64
+    Amd64,
+    /// 64-bit Arm
+    Arm64,
 }
 
-/// Everything but the add-ons. Kubernetes' own version stands for an empty one.
-const TABLE: [Row; 8] = [
-    Row {
-        component: "kubernetes",
-        version: "",
-        tested: Some("1.34.3"),
-        licence: "Apache-2.0",
-        items: &[
-            "kube-apiserver",
-            "kube-controller-manager",
-            "kube-scheduler",
-            "kubectl",
-            "kubelet",
-            "kube-proxy",
-        ],
-        place: Template::Files(
-            "https://dl.k8s.io/release/v{version}/bin/linux/{arch}/{item}",
-            "https://dl.k8s.io/release/v{version}/bin/linux/{arch}/{item}.sha256",
-        ),
-    },
-    Row {
-        component: "etcd",
-        version: "3.6.14",
-        tested: Some("3.6.14"),
-        licence: "Apache-2.0",
-        items: &["etcd", "etcdctl", "etcdutl"],
-        place: Template::Files(
-            "https://github.com/etcd-io/etcd/releases/download/v{version}/etcd-v{version}-linux-{arch}.tar.gz",
-            "https://github.com/etcd-io/etcd/releases/download/v{version}/SHA256SUMS",
-        ),
-    },
-    Row {
-        component: "containerd",
-        version: "2.3.4",
-        tested: Some("2.1.9"),
-        licence: "Apache-2.0",
-        items: &["containerd", "containerd-shim-runc-v2", "ctr"],
-        // Whatever C library a host has.
-        place: Template::Files(
-            "https://github.com/containerd/containerd/releases/download/v{version}/\
-             containerd-static-{version}-linux-{arch}.tar.gz",
-            "https://github.com/containerd/containerd/releases/download/v{version}/\
-             containerd-static-{version}-linux-{arch}.tar.gz.sha256sum",
-        ),
-    },
-    Row {
-        component: "runc",
-        version: "1.4.3",
-        tested: Some("1.1.5"),
-        licence: "Apache-2.0",
-        items: &["runc"],
-        place: Template::Files(
-            "https://github.com/opencontainers/runc/releases/download/v{version}/runc.{arch}",
-            "https://github.com/opencontainers/runc/releases/download/v{version}/runc.sha256sum",
-        ),
-    },
-    Row {
-        component: "cni",
-        version: "1.9.1",
-        tested: Some("1.1.1"),
-        licence: "Apache-2.0",
-        items: &[
-            "cni/bridge",
-            "cni/host-local",
-            "cni/loopback",
-            "cni/portmap",
-        ],
-        place: Template::Files(
-            "https://github.com/containernetworking/plugins/releases/download/v{version}/\
-             cni-plugins-linux-{arch}-v{version}.tgz",
-            "https://github.com/containernetworking/plugins/releases/download/v{version}/\
-             cni-plugins-linux-{arch}-v{version}.tgz.sha256",
-        ),
-    },
-    Row {
-        component: "flannel",
-        version: "0.28.9",
-        tested: Some("0.28.9"),
-        licence: "Apache-2.0",
-        items: &["flanneld"],
-        place: Template::ProgramOfImage("ghcr.io/flannel-io/flannel:v{version}"),
-    },
-    Row {
-        component: "pause",
-        version: "3.10.2",
-        tested: None,
-        licence: "Apache-2.0",
-        items: &["images/pause.tar"],
-        place: Template::Image("registry.k8s.io/pause:{version}"),
-    },
-    Row {
-        component: "restic",
-        version: "0.18.1",
-        tested: Some("0.18.1"),
-        licence: "BSD-2-Clause",
-        items: &["restic"],
-        place: Template::ProgramOfImage("ghcr.io/restic/restic:{version}"),
-    },
-];
+impl Architecture {
+    /// That of this binary.
+    pub const OWN: Self = if cfg!(target_arch = "aarch64") {
+        Self::Arm64
+    } else {
+        Self::Amd64
+    };
+
+    /// Its name in addresses and images.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Amd64 => "amd64",
+            Self::Arm64 => "arm64",
+        }
+    }
+}
 
 /// Where the newest patch of a minor release stands: `v1.37.2`.
 #[must_use]
@@ -208,16 +124,11 @@ pub fn newest(minor: u16) -> String {
     format!("https://dl.k8s.io/release/stable-1.{minor}.txt")
 }
 
-/// The releases that make a bundle for this Kubernetes. `chosen` has versions that somebody wants instead of the table's, by
-/// component.
+/// The default version of each component for this Kubernetes.
 ///
 /// # Errors
-/// There are none for a Kubernetes so old, or a component that was chosen is none of these.
-pub(crate) fn releases(
-    kubernetes: Kubernetes,
-    addons: impl Iterator<Item = &'static Row>,
-    chosen: &BTreeMap<String, String>,
-) -> Result<Vec<Release>, String> {
+/// If there are no upstream releases for a Kubernetes so old.
+pub(crate) fn defaults(kubernetes: Kubernetes) -> Result<BTreeMap<String, String>, String> {
     let (Kubernetes::Minor(minor) | Kubernetes::Patch(Version { minor, .. })) = kubernetes;
     if minor < OLDEST {
         return Err(format!(
@@ -226,39 +137,51 @@ pub(crate) fn releases(
              --help`)"
         ));
     }
-    let rows = Vec::from_iter(TABLE.iter().chain(addons));
-    let known = |name: &String| rows.iter().any(|row| row.component == name);
-    if let Some(name) = chosen.keys().find(|name| !known(name)) {
-        let names: Vec<&str> = rows.iter().map(|row| row.component).collect();
-        return Err(format!(
-            "unknown component {name:?}; the components are {}",
-            names.join(", ")
-        ));
-    }
-    let own = kubernetes.to_string();
-    let version = |row: &Row| match chosen.get(row.component) {
-        Some(chosen) => chosen.clone(),
-        None if row.version.is_empty() => own.clone(),
-        None if row.component == "etcd" && minor < WITH_ETCD_3_6 => ETCD_3_5.to_owned(),
-        // The compatibility matrix in its README.
-        None if row.component == "metrics-server" && minor < 34 => "0.8.1".to_owned(),
-        None => row.version.to_owned(),
-    };
-    Ok(rows.iter().map(|row| row.release(version(row))).collect())
+    let all = components::all().iter();
+    let mut versions =
+        BTreeMap::from_iter(all.map(|it| (it.name.clone(), it.default_for(minor).to_owned())));
+    versions.insert("kubernetes".to_owned(), kubernetes.to_string());
+    Ok(versions)
 }
 
-impl Row {
-    fn release(&self, version: String) -> Release {
+/// The releases of these versions, which are by component.
+pub(crate) fn releases(
+    versions: &BTreeMap<String, String>,
+    architecture: Architecture,
+) -> Vec<Release> {
+    let mut releases = Vec::new();
+    for component in components::all() {
+        if let Some(version) = versions.get(&component.name) {
+            releases.extend(
+                component
+                    .artifacts
+                    .iter()
+                    .map(|it| Release::of(component, it, version, architecture)),
+            );
+        }
+    }
+    releases
+}
+
+impl Release {
+    fn of(
+        component: &'static Component,
+        artifact: &'static Artifact,
+        version: &str,
+        architecture: Architecture,
+    ) -> Self {
         let filled = |template: &str, item: &str| {
             template
-                .replace("{version}", &version)
-                .replace("{arch}", architecture())
+                .replace("{version}", version)
+                .replace("{arch}", architecture.name())
                 .replace("{item}", item)
         };
-        let place = match self.place {
-            Template::Files(address, sums) => {
+        let mut items = Vec::from_iter(artifact.items.iter().map(String::as_str));
+        items.retain(|it| *it != "etcdutl" || super::needs_etcdutl(version));
+        let place = match &artifact.source {
+            Source::Files { address, sums } => {
                 let each = if address.contains("{item}") {
-                    self.items
+                    &items[..]
                 } else {
                     &[""]
                 };
@@ -268,30 +191,17 @@ impl Row {
                 };
                 Place::Files(each.iter().map(download).collect())
             }
-            Template::Image(reference) => Place::Image(filled(reference, "")),
-            Template::ProgramOfImage(reference) => Place::ProgramOfImage(filled(reference, "")),
+            Source::Image(reference) => Place::Image(filled(reference, "")),
+            Source::ProgramOfImage(reference) => Place::ProgramOfImage(filled(reference, "")),
         };
-        let items = match self.component {
-            "etcd" if !super::needs_etcdutl(&version) => &["etcd", "etcdctl"],
-            _ => self.items,
-        };
-        Release {
-            component: self.component,
-            version,
-            tested: self.tested,
-            licence: self.licence,
+        Self {
+            component: &component.name,
+            version: version.to_owned(),
+            tested: component.tested.as_deref(),
+            licence: &component.licence,
             items,
             place,
         }
-    }
-}
-
-/// Hosts have the architecture of the operator's machine. Go's word for it.
-pub(crate) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
     }
 }
 
@@ -302,8 +212,11 @@ mod tests {
     use config::cluster::ClusterSpec;
 
     use super::*;
-    use crate::model::render::addons::releases;
     use crate::model::stack::{Stack, at};
+
+    fn of(kubernetes: Kubernetes) -> Vec<Release> {
+        releases(&defaults(kubernetes).unwrap(), Architecture::Arm64)
+    }
 
     #[test]
     fn they_hold_all_that_a_current_cluster_needs_and_go_together() {
@@ -312,14 +225,14 @@ mod tests {
         spec.runtime = None;
         for minor in [OLDEST, 36, 38] {
             spec.version = at(1, minor, 1);
-            let releases = releases(Kubernetes::Patch(spec.version), &BTreeMap::new()).unwrap();
+            let releases = of(Kubernetes::Patch(spec.version));
             let versions = releases.iter().flat_map(|it| {
                 it.items
                     .iter()
                     .map(|item| ((*item).to_owned(), it.version.clone()))
             });
             let stack = Stack::choose(&spec, &versions.collect()).unwrap();
-            let held: BTreeSet<&str> = releases.iter().flat_map(|it| it.items).copied().collect();
+            let held: BTreeSet<&str> = releases.iter().flat_map(|it| &it.items).copied().collect();
             let ours = ["nodeguard", "provisioner", "router"];
             let missing = stack
                 .items(&spec)
@@ -331,8 +244,9 @@ mod tests {
 
     #[test]
     fn addresses_are_whole_and_a_chosen_version_stands_in_them() {
-        let chosen = [("etcd".to_owned(), "3.5.99".to_owned())].into();
-        let releases = releases(Kubernetes::Patch(at(1, 37, 2)), &chosen).unwrap();
+        let mut versions = defaults(Kubernetes::Patch(at(1, 37, 2))).unwrap();
+        versions.insert("etcd".to_owned(), "3.5.99".to_owned());
+        let releases = releases(&versions, Architecture::Arm64);
         let mut texts = Vec::new();
         for release in &releases {
             match &release.place {
@@ -352,7 +266,7 @@ mod tests {
             texts.iter().all(|it| !it.contains(['{', ' '])),
             "{texts:#?}"
         );
-        let arch = architecture();
+        let arch = "arm64";
         let kubelet = format!("https://dl.k8s.io/release/v1.37.2/bin/linux/{arch}/kubelet.sha256");
         assert!(texts.contains(&kubelet), "{texts:#?}");
         assert!(
@@ -365,7 +279,7 @@ mod tests {
     #[test]
     fn etcd_3_6_comes_with_etcdutl_from_kubernetes_1_34_on() {
         for (minor, prefix, has_etcdutl) in [(33, "3.5.", false), (34, "3.6.", true)] {
-            let releases = releases(Kubernetes::Minor(minor), &BTreeMap::new()).unwrap();
+            let releases = of(Kubernetes::Minor(minor));
             let etcd = releases.iter().find(|it| it.component == "etcd").unwrap();
             assert!(etcd.version.starts_with(prefix), "1.{minor}");
             assert_eq!(etcd.items.contains(&"etcdutl"), has_etcdutl, "1.{minor}");
@@ -373,17 +287,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_named() {
-        let wrong = [("etcdd".to_owned(), "1".to_owned())].into();
-        assert!(
-            releases(Kubernetes::Minor(37), &wrong)
-                .unwrap_err()
-                .contains("\"etcdd\"; the components are kubernetes, etcd,")
-        );
-        assert!(
-            releases(Kubernetes::Patch(at(1, 20, 2)), &BTreeMap::new())
-                .unwrap_err()
-                .contains("1.32 and newer")
-        );
+    fn an_old_kubernetes_has_no_upstream_releases() {
+        let error = defaults(Kubernetes::Patch(at(1, 20, 2))).unwrap_err();
+        assert!(error.contains("1.32 and newer"), "{error}");
     }
 }

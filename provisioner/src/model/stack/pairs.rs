@@ -3,10 +3,10 @@
 #[cfg(test)]
 mod tests;
 
-use config::cluster::{ClusterSpec, IngressController, ProxyMode, Runtime};
+use config::cluster::{ClusterSpec, Gateway, IngressController, ProxyMode, Runtime};
 
 use super::ingress::{OLDEST_FOR_F5, image};
-use super::{Stack, WITHOUT_DOCKERSHIM, at, numbers};
+use super::{Stack, WITHOUT_DOCKERSHIM, at, components, numbers};
 
 /// The oldest minor release whose flags are known.
 const OLDEST: u16 = 20;
@@ -61,19 +61,14 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
             ));
         }
     }
+    for (component, version) in components::among(&stack.versions) {
+        let rejected = component
+            .faults(version)
+            .into_iter()
+            .filter(|(fault, _)| fault.is_rejected);
+        wrong.extend(rejected.map(|(_, message)| message));
+    }
     if let Some((text, found)) = version("etcd") {
-        if (at(3, 5, 0)..at(3, 5, 20)).contains(&found) {
-            wrong.push(format!(
-                "etcd {text} does not persist the promotion of a learner (etcd-io/etcd#19557), \
-                 and members join as learners: use 3.5.26 or newer"
-            ));
-        }
-        if found < at(3, 4, 0) {
-            wrong.push(format!(
-                "etcd {text} does not support learners, and members join as learners: use 3.5.26 \
-                 or newer"
-            ));
-        }
         if stack.needs_etcdutl() && !stack.versions.contains_key("etcdutl") {
             wrong.push(format!(
                 "etcd {text} needs etcdutl for backup and restore, and the bundle has none: add it from etcd's release"
@@ -91,14 +86,6 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
             }
         }
     }
-    if let Some((text, found)) = version("flanneld")
-        && found < at(0, 18, 0)
-    {
-        wrong.push(format!(
-            "flannel {text} uses the etcd v2 API, which is disabled by default since etcd 3.4: \
-             use 0.18 or newer"
-        ));
-    }
     if stack.ingress.contains(&IngressController::F5) && kubernetes.minor < OLDEST_FOR_F5 {
         wrong.push(format!(
             "the F5 ingress controller does not support Kubernetes {kubernetes}: use `ingress: \
@@ -112,6 +99,15 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
         wrong.push(format!(
             "the ingress controller {text} needs APIs that Kubernetes {kubernetes} does not \
              have: use 1.3.1, the last release that supports it"
+        ));
+    }
+    // NGINX resolves the names of upstream servers since 1.27.3.
+    if spec.gateway != Gateway::Off
+        && let Some((text, found)) = version(image(IngressController::F5))
+        && found < at(4, 0, 1)
+    {
+        wrong.push(format!(
+            "`gateway` needs F5's ingress controller 4.0.1 or newer, not {text}"
         ));
     }
     if stack.linkerd && (kubernetes.minor < OLDEST_FOR_LINKERD || stack.runtime == Runtime::Docker)

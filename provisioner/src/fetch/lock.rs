@@ -1,0 +1,206 @@
+//! The lock file of `bundle create`, and the choice of versions that follows from it. Pure.
+
+use std::collections::BTreeMap;
+
+use config::cluster::Version;
+use serde::{Deserialize, Serialize};
+
+use crate::model::bundle::check_word;
+use crate::model::stack::components::{self, Inclusion};
+use crate::model::stack::official::{self, Architecture, Kubernetes};
+
+const FORMAT: u32 = 1;
+/// The overrides that are no version.
+const DEFAULT: &str = "default";
+const NONE: &str = "none";
+
+/// What a bundle was made of.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Lock {
+    format: u32,
+    pub architecture: Architecture,
+    /// The values of `--with`, by component. Later runs keep them.
+    pub overrides: BTreeMap<String, String>,
+    /// By component.
+    pub versions: BTreeMap<String, String>,
+    /// The SHA-256 of each file, and of each image's manifest, by address.
+    pub digests: BTreeMap<String, String>,
+}
+
+/// What to download of a component.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    Exactly(String),
+    /// This one, or a later patch.
+    AtLeast(Version),
+}
+
+impl Lock {
+    pub(crate) fn new(architecture: Architecture) -> Self {
+        Self {
+            format: FORMAT,
+            architecture,
+            overrides: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            digests: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim_start_matches('\u{feff}');
+        let format = serde_json::from_str::<serde_json::Value>(text)
+            .map_err(|it| it.to_string())?["format"]
+            .take();
+        if format != FORMAT {
+            return Err(format!(
+                "it has format {format}, and this provisioner reads format {FORMAT}"
+            ));
+        }
+        let lock: Self = serde_json::from_str(text).map_err(|it| it.to_string())?;
+        lock.versions
+            .iter()
+            .chain(&lock.overrides)
+            .try_for_each(|(name, version)| check(name, version))?;
+        Ok(lock)
+    }
+
+    /// Adds a value of `--with`.
+    pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        check(name, value)?;
+        let inclusion = components::named(name).map_or(Inclusion::Always, |it| it.download);
+        match (value, inclusion) {
+            (NONE, Inclusion::Always) => {
+                return Err(format!(
+                    "every cluster needs {name}, so it cannot be left out"
+                ));
+            }
+            (NONE, Inclusion::OnRequest) | (DEFAULT, Inclusion::Always | Inclusion::Optional) => {
+                self.overrides.remove(name)
+            }
+            _ => self.overrides.insert(name.to_owned(), value.to_owned()),
+        };
+        Ok(())
+    }
+
+    /// The minor version that a run without `--kubernetes` continues with.
+    pub(crate) fn kubernetes(&self) -> Kubernetes {
+        let locked = self
+            .versions
+            .get("kubernetes")
+            .and_then(|it| Version::parse(it).ok());
+        Kubernetes::Minor(locked.unwrap_or_else(components::default_kubernetes).minor)
+    }
+
+    /// By component. Within a minor version, none is older than last time.
+    pub(super) fn choices(&self, kubernetes: Version) -> Result<BTreeMap<String, Choice>, String> {
+        let mut choices = BTreeMap::new();
+        for (name, default) in official::defaults(Kubernetes::Patch(kubernetes))? {
+            let is_on_request =
+                components::named(&name).is_some_and(|it| it.download == Inclusion::OnRequest);
+            let choice = match self.overrides.get(&name).map(String::as_str) {
+                Some(NONE) => continue,
+                None if is_on_request => continue,
+                None if name == "kubernetes" => Choice::Exactly(default),
+                None | Some(DEFAULT) => {
+                    Version::parse(&default).map_or(Choice::Exactly(default), Choice::AtLeast)
+                }
+                Some(own) => Version::parse(&format!("{own}.0"))
+                    .map_or_else(|_| Choice::Exactly(own.to_owned()), Choice::AtLeast),
+            };
+            let locked = self
+                .versions
+                .get(&name)
+                .and_then(|it| Version::parse(it).ok());
+            let choice = match (choice, locked) {
+                (Choice::AtLeast(new), Some(old))
+                    if (new.major, new.minor) == (old.major, old.minor) =>
+                {
+                    Choice::AtLeast(new.max(old))
+                }
+                (choice, _) => choice,
+            };
+            choices.insert(name, choice);
+        }
+        Ok(choices)
+    }
+}
+
+/// A version becomes part of a path and of an address.
+fn check(name: &str, version: &str) -> Result<(), String> {
+    if components::named(name).is_none() {
+        let names = Vec::from_iter(components::all().iter().map(|it| it.name.as_str()));
+        return Err(format!(
+            "unknown component {name:?}; the components are {}",
+            names.join(", ")
+        ));
+    }
+    check_word(version).map_err(|reason| format!("the version {version:?} {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::stack::at;
+
+    fn choice(with: &[(&str, &str)], locked: &str, name: &str) -> Option<Choice> {
+        let mut lock = Lock::new(Architecture::Amd64);
+        lock.versions.insert(name.to_owned(), locked.to_owned());
+        for (name, value) in with {
+            lock.set(name, value).unwrap();
+            lock = Lock::parse(&serde_json::to_string(&lock).unwrap()).unwrap();
+        }
+        lock.choices(at(1, 36, 8)).unwrap().remove(name)
+    }
+
+    #[test]
+    fn an_override_stays_until_it_is_reset() {
+        let pin = ("runc", "1.4.1");
+        let default = choice(&[], "1.0.0", "runc");
+        assert_eq!(
+            choice(&[pin], "1.4.9", "runc"),
+            Some(Choice::Exactly("1.4.1".into()))
+        );
+        assert_eq!(choice(&[pin, ("runc", DEFAULT)], "1.0.0", "runc"), default);
+        assert_eq!(
+            choice(&[("runc", "9.5")], "1.0.0", "runc"),
+            Some(Choice::AtLeast(at(9, 5, 0)))
+        );
+        assert_eq!(
+            choice(&[("runc", "9.5")], "9.5.7", "runc"),
+            Some(Choice::AtLeast(at(9, 5, 7)))
+        );
+    }
+
+    #[test]
+    fn add_ons_can_be_named_and_left_out() {
+        assert_eq!(choice(&[], "1", "linkerd"), None);
+        assert!(choice(&[("linkerd", DEFAULT)], "1", "linkerd").is_some());
+        assert_eq!(
+            choice(&[("linkerd", DEFAULT), ("linkerd", NONE)], "1", "linkerd"),
+            None
+        );
+        assert_eq!(
+            choice(&[("ingress-nginx", NONE)], "1", "ingress-nginx"),
+            None
+        );
+    }
+
+    #[test]
+    fn a_wrong_name_or_version_is_an_error_also_in_the_file() {
+        let mut lock = Lock::new(Architecture::Amd64);
+        assert!(
+            lock.set("etcdd", "1")
+                .unwrap_err()
+                .contains("the components are kubernetes, etcd,")
+        );
+        assert!(lock.set("etcd", NONE).is_err());
+        lock.versions.insert("etcd".into(), "../..".into());
+        assert!(Lock::parse(&serde_json::to_string(&lock).unwrap()).is_err());
+        assert!(
+            Lock::parse(r#"{"format": 2, "new": 1}"#)
+                .unwrap_err()
+                .contains("format 2")
+        );
+    }
+}
