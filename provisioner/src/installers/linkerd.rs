@@ -28,9 +28,12 @@ use crate::model::plan::action::AddonChange as Change;
 use crate::model::plan::{Action, Phase, Plan, Step, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::render::addons::linkerd::ADDON;
+use crate::model::render::addons::{IMAGES, network_policies};
 use crate::model::render::ingress;
 use crate::phases::{addons, rollout};
 
+/// The label of everything that Linkerd installs or injects.
+const LABEL: &str = "linkerd.io/control-plane-ns";
 pub(super) const INSTALLER: Installer = Installer {
     addon: ADDON,
     phase: Phase {
@@ -151,7 +154,16 @@ fn arguments(view: &View<'_>) -> Vec<String> {
         "webhookFailurePolicy=Fail".to_owned(),
         "priorityClassName=system-cluster-critical".to_owned(),
         "enablePodDisruptionBudget=true".to_owned(),
+        // An autoscaler by utilization needs a request in every container.
+        "proxy.resources.cpu.request=10m".to_owned(),
+        "proxy.resources.memory.request=20Mi".to_owned(),
     ];
+    // With a prefix, so that it is never read as a number.
+    settings.extend(
+        ADDON
+            .image_digest(view.stack)
+            .map(|it| format!("podAnnotations.{IMAGES}=sha256-{it}")),
+    );
     if view.spec.workers.len() > 1 {
         // Linkerd's `--ha` wants three replicas, and reserves about a CPU on each worker.
         let replicated = [
@@ -256,9 +268,10 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     let mut line = vec!["install", "--ignore-cluster"];
     line.extend(credentials.iter().chain(arguments).map(String::as_str));
     // `linkerd check` needs the Gateway API. A tenant's own version of it is left alone.
-    let is_ours = gateway_definitions(site)?
-        .iter()
-        .all(|it| !it.value.is_empty());
+    let is_ours = site.spec.gateway != config::cluster::Gateway::Builtin
+        && gateway_definitions(site)?
+            .iter()
+            .all(|it| !it.value.is_empty());
     let gateway = format!("--set=installGatewayAPI={is_ours}");
     let applied = site.write(&master, files).and_then(|()| {
         apply(
@@ -271,6 +284,9 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     let cleared = site.run(&master, &["rm", "-r", "-f", FOLDER], "");
     applied?;
     cleared?;
+    // A tenant's deny-all policy would cut off the control plane, on which the meshed ingress depends.
+    site.kube()
+        .apply(&[network_policies::allow_all(NAMESPACE, LABEL, &[NAMESPACE])])?;
     let mut names = String::new();
     for deployment in site
         .kube()
@@ -321,7 +337,6 @@ fn apply(site: &Site<'_>, master: &str, line: &[&str]) -> Result<()> {
 }
 
 fn remove(site: &Site<'_>) -> Result<()> {
-    const LABEL: &str = "linkerd.io/control-plane-ns";
     let (master, selector) = (site.kube().master()?, format!("{LABEL}={NAMESPACE}"));
     // The ingress has just left the mesh. Its old pods may still finish requests.
     let wait = site.poll(

@@ -144,6 +144,7 @@ impl ClusterState {
         let required = nodes::questions()
             .into_keys()
             .chain([addons::OBJECTS, addons::APPLIED].map(str::to_owned));
+        let objects = |query| masters.list(query, &addons::objects(""));
         let pods = masters.list(nodes::PODS, &kube::pods_with_constraints());
         let volumes = masters.list(nodes::CLAIMS, &nodes::volumes());
         Self {
@@ -158,7 +159,8 @@ impl ClusterState {
             applied: masters
                 .list(addons::APPLIED, &addons::note())
                 .map(|mut it| it.pop().unwrap_or_default().data),
-            objects: masters.list(addons::OBJECTS, &addons::objects("")),
+            objects: objects(addons::OBJECTS)
+                .map(|it| [it, objects(addons::GATEWAYS).unwrap_or_default()].concat()),
             ingress: masters
                 .list(addons::INGRESS, &addons::ingress_service())
                 .map(|it| addons::current(&it)),

@@ -1,6 +1,7 @@
 //! Applies, repairs and removes the manifests of the [add-ons](crate::model::render::addons).
 
 pub(crate) mod drift;
+mod gateway;
 mod metrics_certificate;
 
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::model::kube::{self, Workload};
 use crate::model::plan::{Action, Plan, Step, View, names};
 use crate::model::render;
 pub(crate) use crate::model::render::Manifest;
+use crate::model::render::addons::gateway::{ADDON as GATEWAY, needs_definitions};
 use crate::model::render::addons::{admission, metrics_server, network_policies};
 use crate::model::render::ingress::template;
 use crate::model::stack;
@@ -25,6 +27,9 @@ use crate::model::state::addons::NOTE;
 const CLASS: &str = "IngressClass";
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    for seen in view.masters() {
+        plan.components(phase, view, seen);
+    }
     plan_manifests(phase, view, plan, |it| {
         !it.is_ingress() && ![network_policies::MANIFEST, admission::MANIFEST].contains(&it.name)
     });
@@ -144,7 +149,8 @@ pub(crate) fn remove(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let is_shared = |it: &&Value| it["kind"] == "Namespace" || it["kind"] == CLASS;
     let mut own = Vec::new();
     for object in manifest.objects.iter().filter(|it| !is_shared(it)) {
-        if !is_taken_over(site, object)? {
+        let is_gone = needs_definitions(object) && !gateway::has_definitions(site)?;
+        if !is_gone && !is_taken_over(site, object)? {
             own.push(object.clone());
         }
     }
@@ -232,12 +238,18 @@ pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     if manifest.name == metrics_server::ADDON.name {
         metrics_certificate::fill(site, &mut complete.objects)?;
     }
+    if manifest.name == GATEWAY.name {
+        gateway::install_definitions(site)?;
+    }
     for class in manifest.objects.iter().filter(|it| it["kind"] == CLASS) {
         replace(site, class)?;
     }
     site.kube().apply(&complete.objects)?;
     for workload in workloads(manifest) {
         rollout::wait(site, &workload)?;
+    }
+    if manifest.name == GATEWAY.name {
+        gateway::wait_until_programmed(site)?;
     }
     note(site, &key(manifest), &sha256::of(text(manifest)).into())
 }

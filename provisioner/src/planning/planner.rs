@@ -31,7 +31,7 @@ const BEFORE_ADD_ONS: &[Phase] = &[
     Phase { name: "network", about: "set up the pod network with flannel", parts: &["masters-etcd", "flannel"], plan: network::plan },
     Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["egress-proxy", "oidc-relay", "kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
     Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "ingress-certificate", "network-policy", "kubelet", "kube-proxy", "storage"], plan: workers::plan },
-    Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &[], plan: addons::plan },
+    Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &["gateway"], plan: addons::plan },
 ];
 
 /// The phases after them.
@@ -164,6 +164,9 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
         files.extend(etcd::PATHS.map(str::to_owned));
         let kinds = render::addons::kinds(context.spec, context.stack);
         query.commands.extend(state::queries(&kinds));
+        query
+            .commands
+            .extend(state::addons::gateway_query(context.spec));
         query.commands.extend(etcd::data::questions());
         for addon in crate::installers::enabled(context.spec, context.stack) {
             query.commands.extend((addon.queries)());

@@ -148,6 +148,10 @@ impl Wanted {
                 reasons.join("\n  ")
             )
         })?;
+        let images = bundle.items().iter().filter(|it| !it.is_program());
+        stack.image_digests = images
+            .map(|it| (it.name.clone(), it.sha256.clone()))
+            .collect();
         stack.has_old_binaries = bundle.has_old_binaries();
         stack.supports_network_policy =
             !bundle.binary_lacks("nodeguard", Capability::NetworkPolicy);

@@ -4,6 +4,7 @@ use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
 use harness::cluster::wait;
+use serde_json::json;
 
 use crate::provision;
 
@@ -146,6 +147,18 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
             "is also in another Ingress",
         ),
         (
+            format!(
+                "ingress a --rule={SHOP}/admin=a:80 --annotation={N}/allowlist-source-range=192.0.2.1"
+            ),
+            false,
+            "without the other's password or allow list",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/api/variants=a:80"),
+            false,
+            "/var in a path",
+        ),
+        (
             "ingress a --rule=www.shop.example/*=a:80".to_owned(),
             true,
             "www.shop.example is not routed",
@@ -185,6 +198,8 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
     assert!(warnings.contains("not in policyTypes") && warnings.contains("never matches"), "{warnings}");
 });
     checks.run(|| warnings_depend_on_other_objects(&person));
+    checks.run(|| a_policy_for_the_usual_api_port_gets_a_warning(&person));
+    checks.run(|| a_protected_ingress_can_be_renamed_but_not_displaced(&person));
     checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
     checks.run(|| protections_apply_beside_a_bad_ingress(&site, &person));
     checks.run(|| status_names_an_older_ingress(&site, &person));
@@ -223,6 +238,53 @@ fn warnings_depend_on_other_objects(person: &Person) {
     .unwrap();
     assert!(!warns(&minion("second", "b"), "another Ingress"));
     kubectl(person, "delete ingress first").unwrap();
+}
+
+fn a_policy_for_the_usual_api_port_gets_a_warning(person: &Person) {
+    for (ports, warns) in [
+        ("{port: 443}, {port: 6443}", true),
+        ("{port: 443}, {port: https}, {}", false),
+        ("{port: 6443}, {port: 8000, endPort: 9000}", false),
+    ] {
+        let policy = format!(
+            "---\n{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: a}}, spec: {{podSelector: {{}}, egress: [{{ports: [{ports}]}}]}}}}"
+        );
+        let output = person
+            .try_kubectl(&["create", "--dry-run=server", "-f", "-"], &policy)
+            .unwrap();
+        assert!(
+            output.status.success() && output.stderr.contains("8443") == warns,
+            "{ports}: {}",
+            output.stderr
+        );
+    }
+}
+
+fn a_protected_ingress_can_be_renamed_but_not_displaced(person: &Person) {
+    let create = |name: &str, range: &str| {
+        format!(
+            "create ingress {name} --rule={BLOG}/*=shop:80 --annotation={N}/allowlist-source-range={range}"
+        )
+    };
+    kubectl(person, &create("old", "192.0.2.1")).unwrap();
+    wait::until_true("a refusal", || {
+        kubectl(
+            person,
+            &(create("other", "192.0.2.2") + " --dry-run=server"),
+        )
+        .is_err()
+    })
+    .unwrap();
+    kubectl(person, &(create("new", "192.0.2.1") + " --dry-run=server")).unwrap();
+    // The shop's Ingress is older, and has no allow list.
+    let take = json!([{"op": "replace", "path": "/spec/rules/0/host", "value": BLOG}]);
+    let refusal = kubectl(
+        person,
+        &format!("patch ingress web --type=json -p={take} --dry-run=server"),
+    )
+    .unwrap_err();
+    assert!(refusal.to_string().contains("allow list"), "{refusal}");
+    kubectl(person, "delete ingress old").unwrap();
 }
 
 fn protections_apply_beside_a_bad_ingress(site: &Site, person: &Person) {

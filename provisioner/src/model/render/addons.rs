@@ -8,6 +8,7 @@ mod control_plane;
 mod dns;
 #[cfg(test)]
 mod example;
+pub(crate) mod gateway;
 pub mod ingress;
 pub(crate) mod linkerd;
 pub(crate) mod metrics_server;
@@ -17,11 +18,14 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent::sha256;
 use config::cluster::ClusterSpec;
 
 use super::Manifest;
-use crate::model::stack::Stack;
-use crate::model::stack::official::{self, Kubernetes, Release, Row};
+use crate::model::stack::{Stack, components};
+
+/// The pod annotation with [`Addon::image_digest`].
+pub(crate) const IMAGES: &str = "gatehouse/images";
 
 /// In the order in which they are applied.
 const ALL: &[Addon] = &[
@@ -36,6 +40,7 @@ const ALL: &[Addon] = &[
     volumes::ADDON,
     storage::ADDON,
     metrics_server::ADDON,
+    gateway::ADDON,
     linkerd::ADDON,
     #[cfg(test)]
     example::ADDON,
@@ -46,8 +51,8 @@ pub(crate) struct Addon {
     /// Its key under `addons` in `cluster.yaml`, if it has a switch.
     pub name: &'static str,
     enabled: Enabled,
-    /// Its upstream releases. While it is enabled, workers get their images and masters their binaries.
-    releases: &'static [Row],
+    /// Its entries in `components.json`. While it is enabled, workers get their images and masters their other items.
+    components: &'static [&'static str],
     /// Its objects. `None`: it has [its own installer](crate::installers).
     manifest: fn(&Input<'_>) -> Option<Manifest>,
 }
@@ -57,8 +62,9 @@ enum Enabled {
     Always,
     /// Other settings decide, and their phase removes it.
     When(fn(&ClusterSpec, &Stack) -> bool),
+    /// A field of its own decides, and switching it off removes it.
+    Field(fn(&ClusterSpec) -> bool),
     /// `addons.NAME` decides, and switching it off removes it. One that is on by default is off with a bundle that lacks it.
-    /// One that is off by default is downloaded only on request.
     Switch {
         default: bool,
     },
@@ -83,6 +89,7 @@ impl Addon {
         match self.enabled {
             Enabled::Always => true,
             Enabled::When(condition) => condition(spec, stack),
+            Enabled::Field(is_set) => is_set(spec),
             Enabled::Switch { default } => spec.addon(self.name).unwrap_or_else(|| {
                 default && self.items().all(|it| stack.versions.contains_key(it))
             }),
@@ -91,11 +98,39 @@ impl Addon {
 
     /// Its bundle items.
     pub(crate) fn items(&self) -> impl Iterator<Item = &'static str> {
-        self.releases.iter().flat_map(|it| it.items).copied()
+        let components = self
+            .components
+            .iter()
+            .filter_map(|it| components::named(it));
+        components.flat_map(|it| it.items())
     }
 
     pub(super) fn images(&self) -> impl Iterator<Item = &'static str> {
         self.items().filter(|it| it.starts_with("images/"))
+    }
+
+    /// Changes with the content of its images, also under the same tags. `None` if it has none.
+    pub(crate) fn image_digest(&self, stack: &Stack) -> Option<String> {
+        let digests = String::from_iter(
+            self.images()
+                .filter_map(|it| stack.image_digests.get(it).cloned()),
+        );
+        (!digests.is_empty()).then(|| sha256::of(digests))
+    }
+
+    /// Its objects. Each pod template has the digest of the images, so that a rebuilt one replaces the pods.
+    fn render(&self, input: &Input<'_>) -> Option<Manifest> {
+        let mut manifest = (self.manifest)(input)?;
+        if let Some(digest) = self.image_digest(input.stack) {
+            for pod in manifest
+                .objects
+                .iter_mut()
+                .filter_map(|it| it.pointer_mut("/spec/template"))
+            {
+                pod["metadata"]["annotations"][IMAGES] = digest.as_str().into();
+            }
+        }
+        Some(manifest)
     }
 
     pub(super) fn binaries(&self) -> impl Iterator<Item = &'static str> {
@@ -135,7 +170,7 @@ pub fn manifests(
         images,
     };
     enabled(spec, stack)
-        .filter_map(|it| (it.manifest)(&input))
+        .filter_map(|it| it.render(&input))
         .collect()
 }
 
@@ -146,7 +181,8 @@ pub(crate) fn switched_off(spec: &ClusterSpec, stack: &Stack) -> Vec<Manifest> {
         stack,
         images: &BTreeMap::new(),
     };
-    switchable()
+    ALL.iter()
+        .filter(|it| matches!(it.enabled, Enabled::Field(_) | Enabled::Switch { .. }))
         .filter(|it| !it.is_enabled(spec, stack))
         .filter_map(|it| (it.manifest)(&input))
         .collect()
@@ -156,7 +192,8 @@ pub(crate) fn switched_off(spec: &ClusterSpec, stack: &Stack) -> Vec<Manifest> {
 pub(crate) fn kinds(spec: &ClusterSpec, stack: &Stack) -> String {
     let objects = manifests(spec, stack, &BTreeMap::new())
         .into_iter()
-        .flat_map(|it| it.objects);
+        .flat_map(|it| it.objects)
+        .filter(|it| !gateway::needs_definitions(it));
     let kinds = objects.filter_map(|object| {
         let kind = agent::call::resource_of(object["kind"].as_str()?);
         Some(match object["apiVersion"].as_str()?.split_once('/') {
@@ -179,20 +216,11 @@ pub(crate) fn check_switches(spec: &ClusterSpec) -> Result<(), String> {
     }
 }
 
-/// The upstream releases of Kubernetes and of all add-ons. See [`official::releases`].
-pub(crate) fn releases(
-    kubernetes: Kubernetes,
-    chosen: &BTreeMap<String, String>,
-) -> Result<Vec<Release>, String> {
-    official::releases(kubernetes, ALL.iter().flat_map(|it| it.releases), chosen)
-}
-
-/// Whether a component is downloaded only if its version is named.
-pub(crate) fn is_on_request(component: &str) -> bool {
-    let optional = ALL
-        .iter()
-        .filter(|it| matches!(it.enabled, Enabled::Switch { default: false }));
-    optional
-        .flat_map(|it| it.releases)
-        .any(|it| it.component == component)
+/// The versions of the items that a cluster uses, its add-ons' included.
+pub(crate) fn versions_in_use(spec: &ClusterSpec, stack: &Stack) -> BTreeMap<String, String> {
+    let mut items = stack.items(spec);
+    items.extend(enabled(spec, stack).flat_map(Addon::items));
+    let mut versions = stack.versions.clone();
+    versions.retain(|item, _| items.contains(item.as_str()) || item == "restic");
+    versions
 }

@@ -2,12 +2,12 @@
 
 use agent::facts::FileFact;
 use agent::layout;
-use config::cluster::IngressController;
+use config::cluster::{Gateway, IngressController};
 
 use super::Problem;
 use crate::model::plan::View;
 use crate::model::problem::Code;
-use crate::model::stack::{at, ingress, steps};
+use crate::model::stack::{components, ingress, steps};
 use crate::phases::record;
 
 /// Since this minor release control groups of version 1 are a thing of the past for Kubernetes.
@@ -45,14 +45,12 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         let what = format!("etcd {version} cannot restore backups: use 3.5.26 or newer");
         problems.push(Code::Version.at("the bundle", !is_installed, what));
     }
-    if view
-        .stack
-        .version("flanneld")
-        .is_some_and(|it| it < at(0, 28, 9))
-    {
-        let what = "flannel before 0.28.9 misses changes to other hosts after etcd is compacted: use \
-             0.28.9 or newer";
-        problems.push(Code::Version.at("the bundle", false, what));
+    for (component, version) in components::among(&view.stack.versions) {
+        let disruptive = component
+            .faults(version)
+            .into_iter()
+            .filter(|(fault, _)| fault.is_disruptive);
+        problems.extend(disruptive.map(|(_, what)| Code::Version.at("the bundle", false, what)));
     }
     let retired = IngressController::IngressNginx;
     if view.stack.ingress.contains(&retired) && wanted.minor > ingress::NEWEST_FOR_INGRESS_NGINX {
@@ -60,6 +58,11 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             "ingress-nginx does not support Kubernetes {wanted}: switch with `components: {{ingress: f5}}`"
         );
         problems.push(Code::Version.at("cluster.yaml", false, what));
+    }
+    if view.spec.gateway != Gateway::Off && view.stack.ingress.first() == Some(&retired) {
+        let what =
+            "`gateway` does not work with ingress-nginx: switch with `components: {ingress: f5}`";
+        problems.push(Code::Configuration.at("cluster.yaml", true, what));
     }
     for seen in &view.hosts {
         let host = &seen.host.name;

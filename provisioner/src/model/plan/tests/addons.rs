@@ -8,7 +8,6 @@ use super::{World, settle, spec};
 use crate::model::plan::Action;
 use crate::model::render::addons;
 use crate::model::stack::Stack;
-use crate::model::stack::official::Kubernetes;
 
 const IMAGE: &str = "images/example.tar";
 
@@ -38,10 +37,7 @@ fn a_switch_installs_and_removes_the_example() {
 }
 
 #[test]
-fn the_example_is_downloaded_and_is_on_where_the_bundle_has_it() {
-    let releases = addons::releases(Kubernetes::Minor(34), &BTreeMap::new()).unwrap();
-    assert!(releases.iter().any(|it| it.items == [IMAGE]));
-    assert!(!addons::is_on_request("example") && addons::is_on_request("linkerd"));
+fn the_example_is_on_where_the_bundle_has_it() {
     for (switch, is_bundled, is_watched) in [
         (None, true, true),
         (None, false, false),
@@ -97,5 +93,29 @@ fn an_add_on_gets_its_bundle_items_and_its_phase_only_while_it_is_enabled() {
             "h11 gets images/linkerd-proxy.tar",
             "linkerd in mesh"
         ]
+    );
+}
+
+#[test]
+fn an_image_that_is_rebuilt_under_its_tag_changes_only_its_own_pods() {
+    let spec = switched("example", Some(true));
+    let manifests = |digest: &str| {
+        let mut stack = Stack::choose(&spec, &BTreeMap::new()).unwrap();
+        stack
+            .image_digests
+            .insert(IMAGE.to_owned(), digest.to_owned());
+        stack
+            .image_digests
+            .insert("images/dns.tar".to_owned(), "0".to_owned());
+        addons::manifests(&spec, &stack, &BTreeMap::new())
+    };
+    let pairs = manifests("1").into_iter().zip(manifests("2"));
+    let changed = Vec::from_iter(pairs.filter(|(old, new)| old != new));
+    let [(old, new)] = &changed[..] else {
+        panic!("{changed:?}")
+    };
+    assert_ne!(
+        old.objects[0]["spec"]["template"],
+        new.objects[0]["spec"]["template"]
     );
 }

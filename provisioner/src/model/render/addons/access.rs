@@ -9,7 +9,7 @@ use crate::model::render::manifest::{CLUSTER_ROLE_BINDING, Manifest, object};
 pub(super) const ADDON: Addon = Addon {
     name: "kubelet-access",
     enabled: Enabled::Always,
-    releases: &[],
+    components: &[],
     manifest: |_| Some(manifest()),
 };
 

@@ -3,6 +3,7 @@
 mod ingresses;
 
 use config::cluster::IngressController;
+use config::ports::API_SERVER;
 use serde_json::{Value, json};
 
 use super::{Addon, Enabled, Input, ingress, metrics_server};
@@ -19,7 +20,7 @@ const AUTOSCALERS: [&str; 2] = ["autoscaling", "horizontalpodautoscalers"];
 pub(super) const ADDON: Addon = Addon {
     name: "admission",
     enabled: Enabled::When(|_, stack| stack.kubernetes.minor >= WITH_POLICIES),
-    releases: &[],
+    components: &[],
     manifest: |it| Some(manifest(it)),
 };
 
@@ -40,15 +41,25 @@ fn manifest(input: &Input<'_>) -> Manifest {
     let mut refusals = of_ingresses(
         "ingress",
         "Deny",
-        controller.map(|it| ingresses::refusals(spec, it)),
+        controller.map(|it| ingresses::refusals(spec, stack, it)),
     );
     refusals[0]["spec"]["matchConditions"] =
         json!([{"name": "changed", "expression": ingresses::IS_CHANGED}]);
+    let is_f5 = controller == Some(IngressController::F5);
+    let exposures = of_ingresses(
+        "ingress-protection",
+        "Deny",
+        is_f5.then(|| vec![ingresses::lost_protection()]),
+    );
+    let mut exposures = compared_with(["networking.k8s.io/v1", "Ingress"], exposures);
+    exposures[0]["spec"]["matchConditions"] = refusals[0]["spec"]["matchConditions"].clone();
+    // An API server that has not listed the Ingresses yet would refuse them all.
+    exposures[0]["spec"]["failurePolicy"] = "Ignore".into();
     let comparisons = ingresses::comparisons().map(|([version, kind], check)| {
         let objects = of_ingresses(
             &format!("ingress-and-{}", kind.to_lowercase()),
             "Warn",
-            (controller == Some(IngressController::F5)).then(|| vec![check]),
+            is_f5.then(|| vec![check]),
         );
         compared_with([version, kind], objects)
     });
@@ -87,6 +98,7 @@ fn manifest(input: &Input<'_>) -> Manifest {
     });
     let objects = [
         refusals,
+        exposures,
         policy(
             "metrics-api",
             "Warn",
@@ -124,6 +136,24 @@ fn network_policy_warnings(Input { spec, stack, .. }: &Input<'_>) -> Vec<Value> 
             "rules for a direction that is not in policyTypes have no effect: add it",
         ),
     ];
+    let allows = |direction: &str, port: u16| {
+        let is_port = format!(
+            "type(p.port) == int && p.port <= {port} && {port} <= p.?endPort.orValue(p.port)"
+        );
+        format!(
+            "object.spec.?{direction}.orValue([]).exists(r, r.?ports.orValue([]).exists(p, has(p.port) && {is_port}))"
+        )
+    };
+    checks.push(check(
+        &format!("!{} || {}", allows("egress", 6443), allows("egress", API_SERVER)),
+        &format!("the Kubernetes API of this cluster is on port {API_SERVER}, not 6443: allow that port too"),
+    ));
+    if stack.linkerd {
+        checks.push(check(
+            "!object.spec.?ingress.orValue([]).exists(r, has(r.ports))",
+            "Linkerd sends all traffic between meshed pods to port 4143, so a rule blocks its clients without that port, and opens every port with it: limit the ports of meshed pods with Linkerd's own policies",
+        ));
+    }
     if stack.kubernetes.minor >= WITH_CIDR {
         checks.push(check(
             &format!("!object.spec.?egress.orValue([]).exists(r, r.?to.orValue([]).exists(p, has(p.ipBlock) && cidr('{}').containsCIDR(p.ipBlock.cidr)))", spec.networks.services),

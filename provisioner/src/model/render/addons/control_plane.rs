@@ -10,7 +10,7 @@ use crate::model::render::manifest::{Manifest, SERVICE, object};
 pub(super) const ADDON: Addon = Addon {
     name: "control-plane-endpoints",
     enabled: Enabled::When(|_, stack| !stack.has_old_binaries),
-    releases: &[],
+    components: &[],
     manifest: |it| Some(manifest(it.spec)),
 };
 

@@ -11,7 +11,6 @@ use crate::model::render::manifest::{
 };
 use crate::model::render::{DNS_SERVICE, nth};
 use crate::model::stack::Stack;
-use crate::model::stack::official::{Row, Template};
 
 const NAMESPACE: Option<&str> = Some("kube-system");
 const NAME: &str = "coredns";
@@ -21,14 +20,7 @@ const WITH_LABEL_KEYS: u16 = 27;
 pub(super) const ADDON: Addon = Addon {
     name: NAME,
     enabled: Enabled::Always,
-    releases: &[Row {
-        component: "coredns",
-        version: "1.14.6",
-        tested: Some("1.14.6"),
-        licence: "Apache-2.0",
-        items: &["images/dns.tar"],
-        place: Template::Image("registry.k8s.io/coredns/coredns:v{version}"),
-    }],
+    components: &[NAME],
     manifest: |it| Some(manifest(it.spec, it.stack, it.image("images/dns.tar"))),
 };
 

@@ -4,7 +4,6 @@ use serde_json::json;
 
 use super::{Addon, Enabled, Input};
 use crate::model::render::manifest::{Manifest, object};
-use crate::model::stack::official::{Row, Template};
 
 const NAME: &str = "example";
 const IMAGE: &str = "images/example.tar";
@@ -12,14 +11,7 @@ const IMAGE: &str = "images/example.tar";
 pub(super) const ADDON: Addon = Addon {
     name: NAME,
     enabled: Enabled::Switch { default: true },
-    releases: &[Row {
-        component: NAME,
-        version: "1.0.0",
-        tested: None,
-        licence: "Apache-2.0",
-        items: &[IMAGE],
-        place: Template::Image("registry.example.org/example:v{version}"),
-    }],
+    components: &[NAME],
     manifest: |input| Some(manifest(input)),
 };
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod annotations;
 mod f5;
+mod fallback;
 mod forwarded;
 mod ingress_nginx;
 mod mutual_tls;
@@ -19,7 +20,6 @@ use crate::model::render::manifest::{
     SERVICE_ACCOUNT, binding, object,
 };
 use crate::model::stack::ingress::image;
-use crate::model::stack::official::{Row, Template};
 use crate::model::stack::{Stack, at};
 
 /// The namespace of all ingress controllers, and the Service before them.
@@ -65,14 +65,7 @@ default upgrade;
 pub(super) const INGRESS_NGINX: Addon = Addon {
     name: ingress_nginx::NAME,
     enabled: Enabled::When(|_, stack| stack.ingress.contains(&IngressController::IngressNginx)),
-    releases: &[Row {
-        component: "ingress-nginx",
-        version: "1.15.1",
-        tested: None,
-        licence: "Apache-2.0 AND BSD-2-Clause",
-        items: &[image(IngressController::IngressNginx)],
-        place: Template::Image("registry.k8s.io/ingress-nginx/controller:v{version}"),
-    }],
+    components: &["ingress-nginx"],
     manifest: |it| {
         let image = it.image(image(IngressController::IngressNginx));
         Some(ingress_nginx::manifest(it.spec, it.stack, image))
@@ -82,14 +75,7 @@ pub(super) const INGRESS_NGINX: Addon = Addon {
 pub(super) const F5: Addon = Addon {
     name: f5::NAME,
     enabled: Enabled::When(|_, stack| stack.ingress.contains(&IngressController::F5)),
-    releases: &[Row {
-        component: "nginx-ingress",
-        version: "5.5.4",
-        tested: Some("5.5.4"),
-        licence: "Apache-2.0 AND BSD-2-Clause",
-        items: &[image(IngressController::F5)],
-        place: Template::Image("docker.io/nginx/nginx-ingress:{version}"),
-    }],
+    components: &["nginx-ingress"],
     manifest: |it| {
         let image = it.image(image(IngressController::F5));
         Some(f5::manifest(it.spec, it.stack, image))
@@ -99,7 +85,7 @@ pub(super) const F5: Addon = Addon {
 pub(super) const SERVICE_PORTS: Addon = Addon {
     name: "ingress-ports",
     enabled: Enabled::When(|_, stack| !stack.ingress.is_empty()),
-    releases: &[],
+    components: &[],
     manifest: |it| Some(node_ports(*it.stack.ingress.first()?)),
 };
 

@@ -7,7 +7,6 @@ use crate::model::render::manifest::{
     CLUSTER_ROLE, CLUSTER_ROLE_BINDING, Manifest, ROLE_BINDING, SERVICE, SERVICE_ACCOUNT, binding,
     object, rule,
 };
-use crate::model::stack::official::{Row, Template};
 
 /// The name of its objects, which must not collide with those of the upstream chart.
 pub(crate) const NAME: &str = "gatehouse-metrics-server";
@@ -18,14 +17,7 @@ const PORT: u16 = 4443;
 pub(crate) const ADDON: Addon = Addon {
     name: "metrics-server",
     enabled: Enabled::Switch { default: true },
-    releases: &[Row {
-        component: "metrics-server",
-        version: "0.9.0",
-        tested: Some("0.9.0"),
-        licence: "Apache-2.0",
-        items: &[IMAGE],
-        place: Template::Image("registry.k8s.io/metrics-server/metrics-server:v{version}"),
-    }],
+    components: &["metrics-server"],
     manifest: |it| Some(manifest(it)),
 };
 

@@ -18,7 +18,7 @@ const WITH_CAPACITY: u16 = 24;
 pub(super) const ADDON: Addon = Addon {
     name: "storage",
     enabled: Enabled::When(|_, stack| stack.has_storage()),
-    releases: &[],
+    components: &[],
     manifest: |it| Some(manifest(it)),
 };
 

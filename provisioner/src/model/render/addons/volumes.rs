@@ -12,7 +12,7 @@ const CLASS: &str = "local";
 pub(super) const ADDON: Addon = Addon {
     name: "volumes",
     enabled: Enabled::When(|spec, _| spec.volumes.is_some()),
-    releases: &[],
+    components: &[],
     manifest: |it| Some(manifest(it.spec, it.spec.volumes?)),
 };
 

@@ -1,6 +1,6 @@
 //! The checks of Ingresses, in CEL. JSON strings and lists are valid CEL literals.
 
-use config::cluster::{ClusterSpec, IngressController};
+use config::cluster::{ClusterSpec, Gateway, IngressController};
 use serde_json::{Value, json};
 
 use super::{WITH_CIDR, check};
@@ -9,7 +9,7 @@ use crate::model::render::ingress::annotations::{
 };
 use crate::model::render::ingress::{CLASS, HEAD_SIZE, serves_grpc};
 use crate::model::render::registrar::apps_pattern;
-use crate::model::stack::Stack;
+use crate::model::stack::{self, Stack};
 
 /// An Ingress from before these checks can still lose its finalizers.
 pub(super) const IS_CHANGED: &str = "oldObject == null || object.spec != oldObject.spec || object.metadata.?annotations != oldObject.metadata.?annotations";
@@ -55,7 +55,11 @@ fn is_ours(ingress: &str) -> String {
     )
 }
 
-pub(super) fn refusals(spec: &ClusterSpec, controller: IngressController) -> Vec<Value> {
+pub(super) fn refusals(
+    spec: &ClusterSpec,
+    stack: &Stack,
+    controller: IngressController,
+) -> Vec<Value> {
     let mut checks = Vec::from_iter(protections(spec, controller).iter().map(|it| {
         let unless = it
             .equivalent
@@ -103,6 +107,15 @@ none(
         ),
         check("variables.paths.all(s, s.all(p, has(p.backend.service)))", "resource backends are not supported: use a Service"),
     ]);
+    if stack
+        .version(stack::ingress::image(controller))
+        .is_some_and(|it| it < stack::at(5, 6, 0))
+    {
+        checks.push(check(
+            "!variables.paths.exists(s, s.exists(p, p.?path.orValue('').matches('^/etc/|/root|/var')))",
+            "this version of the controller rejects an Ingress with /etc/, /root or /var in a path: use an HTTPRoute with the cluster's `gateway`",
+        ));
+    }
     if !spec.edge.apps.passthrough {
         checks.push(check(
             &format!("{MERGEABLE} in variables.annotations || !variables.paths.exists(s, size(s) == 1 && s[0].?path.orValue('').startsWith('/.well-known/acme-challenge/'))"),
@@ -164,7 +177,10 @@ pub(super) fn warnings(
     );
     let mut checks = vec![
         check(
-            "variables.ours",
+            &format!(
+                "variables.ours || {}",
+                matches!(spec.gateway, Gateway::Service { .. })
+            ),
             &format!(
                 "the routers send requests only to the class {CLASS}: set ingressClassName to it"
             ),
@@ -188,6 +204,12 @@ pub(super) fn warnings(
             ),
         },
     ];
+    if spec.gateway != Gateway::Off {
+        checks.push(check(
+            "!('' in variables.hosts)",
+            "a rule without a host gets no requests, because other host names go to the cluster's `gateway`: name the host",
+        ));
+    }
     if !serves_grpc(spec, stack) {
         checks.push(none(
             &format!("variables.active.filter(k, k == '{F5}grpc-services' || k == '{COMMUNITY}backend-protocol' && variables.annotations[k].upperAscii().startsWith('GRPC'))"),
@@ -230,10 +252,6 @@ fn f5_warnings(spec: &ClusterSpec) -> Vec<Value> {
         ),
     ];
     if !spec.edge.apps.passthrough {
-        checks.push(none(
-            &format!("variables.active.filter(k, has(object.spec.tls) && k in ['{F5}ssl-redirect', 'ingress.kubernetes.io/ssl-redirect'])"),
-            "causes a redirect loop: remove it, since the routers already redirect to HTTPS",
-        ));
         checks.push(check(
             &format!(
                 "!('{F5}hsts' in variables.active) || '{F5}hsts-behind-proxy' in variables.active"
@@ -244,9 +262,8 @@ fn f5_warnings(spec: &ClusterSpec) -> Vec<Value> {
     checks
 }
 
-/// Warnings that compare an Ingress with each object of a kind, `params`, in its namespace or without one: the kind and its checks.
-/// They do not refuse, because a chart that renames an Ingress creates the new one first.
-pub(super) fn comparisons() -> [([&'static str; 2], Value); 3] {
+/// The hosts that the Ingress `params` has too, so that the controller serves only the older of the two.
+fn contested_hosts() -> String {
     let [own, other] = ["object", "params"]
         .map(|it| format!("{it}.metadata.?annotations[?{MERGEABLE}].orValue('')"));
     let shares_path =
@@ -254,16 +271,53 @@ pub(super) fn comparisons() -> [([&'static str; 2], Value); 3] {
     let competes = format!(
         "params.spec.?rules.orValue([]).exists(r, r.?host.orValue('') == h && ('' in [{own}, {other}] || {own} == {other} && ({own} == 'master' || {shares_path})))"
     );
+    format!(
+        "variables.hosts.filter(h, params.metadata.name != object.metadata.name && {} && {competes})",
+        is_ours("params")
+    )
+}
+
+/// Refuses a change after which the older of two Ingresses would serve a host without the other's password or allow list.
+pub(super) fn lost_protection() -> Value {
+    let mut names = Vec::from(SOURCE_RANGES.map(|it| format!("{COMMUNITY}{it}")));
+    names.push(format!("{F5}basic-auth-secret"));
+    let is_lost = |loser: &str| {
+        let value = |of: &str| format!("{of}.metadata.?annotations[?k].orValue('')");
+        format!(
+            "{}.exists(k, !({} in {}) && {} != {})",
+            json!(names),
+            value(loser),
+            json!(OFF),
+            value("object"),
+            value("params")
+        )
+    };
+    // The controller breaks a tie by UID, so either may lose.
+    let (own, other) = (
+        "string(oldObject.metadata.creationTimestamp)",
+        "string(params.metadata.creationTimestamp)",
+    );
+    let is_exposed = format!(
+        "(oldObject == null || {own} >= {other}) && {} || oldObject != null && {own} <= {other} && {}",
+        is_lost("object"),
+        is_lost("params")
+    );
+    none(
+        &format!("{}.filter(h, {is_exposed})", contested_hosts()),
+        "is also in another Ingress, and the older one would serve it without the other's password or allow list: merge them, or use nginx.org/mergeable-ingress-type",
+    )
+}
+
+/// Warnings that compare an Ingress with each object of a kind, `params`, in its namespace or without one: the kind and its checks.
+/// They do not refuse, because a chart that renames an Ingress creates the new one first.
+pub(super) fn comparisons() -> [([&'static str; 2], Value); 3] {
     let host = none(
-        &format!(
-            "variables.hosts.filter(h, params.metadata.name != object.metadata.name && {} && {competes})",
-            is_ours("params")
-        ),
-        "is also in another Ingress, and only the older one's paths, passwords and allow lists apply: merge them, or use nginx.org/mergeable-ingress-type with distinct paths",
+        &contested_hosts(),
+        "is also in another Ingress, and only the older one's paths, passwords and allow lists apply: merge them, use nginx.org/mergeable-ingress-type with distinct paths, or use HTTPRoutes with the cluster's `gateway`",
     );
     let backend = check(
         "params.spec.type != 'ExternalName' || !variables.paths.exists(s, s.exists(p, p.backend.service.name == params.metadata.name))",
-        "an ExternalName Service cannot be a backend: use a Service with an EndpointSlice",
+        "an ExternalName Service cannot be a backend: use a Service whose targetPort is the port of an EndpointSlice with ready: true",
     );
     // The controller's file for an Ingress is NAMESPACE-NAME.conf.
     let name = none(

@@ -7,7 +7,7 @@ use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
 use super::{
-    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field,
+    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, fallback, field,
     forwarded, mutual_tls, objects,
 };
 use crate::model::render::manifest::{CONFIG_MAP, Manifest, object, rule};
@@ -43,6 +43,10 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
     // It reads the template only at startup.
     pod["metadata"]["annotations"]["gatehouse/template"] = template::revision().into();
+    // A running controller would hide a configuration that NGINX rejects.
+    if let Some(server) = fallback::server(spec, HTTP) {
+        pod["metadata"]["annotations"]["gatehouse/gateway"] = agent::sha256::of(server).into();
+    }
     objects.extend(mutual_tls::with_listener(
         set,
         IngressController::F5,
@@ -76,6 +80,8 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // Without it, `nginx.org/grpc-services` is ignored.
         "http2": "true",
         "worker-connections": "16384",
+        // Each reload leaves workers behind for their open requests.
+        "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
         // The name that resolves to the routers in every cluster.
         "external-status-address": api_name(spec),
     });
@@ -96,6 +102,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
         defaults["server-snippets"] = forwarded::SERVER_SNIPPET.into();
         snippets += &forwarded::http_snippet(spec);
+        snippets.extend(fallback::server(spec, HTTP));
     }
     if !stack.has_old_binaries && super::has_http2(IngressController::F5, stack) {
         // The key `http2` covers only servers with `tls:`.

@@ -47,8 +47,10 @@ const PATCHES: [Patch; 6] = [
     },
 ];
 
-/// Replacements that only gRPC depends on, so a template without these texts is still usable.
-const GRPC_PATCHES: [[&str; 2]; 2] = [
+/// Replacements that few Ingresses depend on, so a template without these texts is still usable.
+const OPTIONAL_PATCHES: [[&str; 2]; 3] = [
+    // Behind a router, NGINX's own connection is plain HTTP, so `ssl-redirect` would loop.
+    ["if ($scheme = http)", "if ($gatehouse_scheme = http)"],
     // A host with only gRPC backends would not listen on the HTTP port, which the routers' listener relays to.
     ["if not $server.GRPCOnly", "if true"],
     // Error pages have no grpc-status. With another type, clients derive it from the HTTP status.
@@ -57,6 +59,7 @@ const GRPC_PATCHES: [[&str; 2]; 2] = [
 
 /// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
 const VARIABLES: &str = "\
+map $scheme $gatehouse_scheme { default https; }
 map $gatehouse_untrusted$http_x_forwarded_for $gatehouse_forwarded_for { default $remote_addr; ~^0. $http_x_forwarded_for; }
 map $http_x_forwarded_port $gatehouse_forwarded_port { default $http_x_forwarded_port; '' $server_port; }
 map $http_host $gatehouse_host { default $http_host; '' $host; }
@@ -64,6 +67,7 @@ map $http_host $gatehouse_host { default $http_host; '' $host; }
 
 /// The same where requests come from clients directly, whose forwarded headers are untrusted.
 const PASSTHROUGH_VARIABLES: &str = "\
+map $scheme $gatehouse_scheme { default $scheme; }
 map $remote_addr $gatehouse_forwarded_for { default $remote_addr; }
 map $server_port $gatehouse_forwarded_port { default $server_port; }
 map $http_host $gatehouse_host { default $http_host; '' $host; }
@@ -81,7 +85,7 @@ pub(super) fn variables(passthrough: bool) -> String {
 /// Changes whenever the patches do.
 pub(super) fn revision() -> String {
     agent::sha256::of(
-        PATCHES.map(|it| [it.old, it.new].concat()).concat() + &GRPC_PATCHES.concat().concat(),
+        PATCHES.map(|it| [it.old, it.new].concat()).concat() + &OPTIONAL_PATCHES.concat().concat(),
     )
 }
 
@@ -99,7 +103,7 @@ pub fn patch(template: &str) -> Result<String, String> {
         }
         text = text.replace(old, new);
     }
-    Ok(GRPC_PATCHES
+    Ok(OPTIONAL_PATCHES
         .iter()
         .fold(text, |text, [old, new]| text.replace(old, new)))
 }
