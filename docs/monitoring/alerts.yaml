@@ -252,3 +252,8 @@ groups:
         for: 24h
         labels: {severity: warning}
         annotations: {summary: "No cluster is repaired or has its certificates renewed. Run `provisioner fleet resume`."}
+      - alert: ComponentUnsupported
+        expr: max by (component, version) (gatehouse_broker_clusters_with_advisory) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "Clusters run {{ $labels.component }} {{ $labels.version }}, which is out of support or has a known fault. Run `provisioner fleet status`."}

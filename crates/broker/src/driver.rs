@@ -247,6 +247,8 @@ pub struct Report {
     pub drift: Drift,
     /// The operating system of each node that responded.
     pub systems: BTreeMap<String, System>,
+    /// The components that it uses, by name.
+    pub components: BTreeMap<String, crate::model::record::Component>,
 }
 
 impl Report {

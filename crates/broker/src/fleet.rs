@@ -171,6 +171,10 @@ impl Reporter<'_> {
             backup_bytes: cluster.backup_bytes(),
             certificate_days: health.and_then(|it| it.certificate_days),
             systems: health.map(|it| it.systems.clone()).unwrap_or_default(),
+            components: health
+                .filter(|_| cluster.phase == Phase::Running)
+                .map(|it| it.components.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -212,7 +216,26 @@ fn totals(clusters: &[Summary]) -> Totals {
         }
     }
     totals.tenants = tenants.len();
+    totals.advisories = advisories(clusters);
     totals
+}
+
+fn advisories(clusters: &[Summary]) -> Vec<Advisory> {
+    let mut all = std::collections::BTreeMap::new();
+    for (name, component) in clusters.iter().flat_map(|it| &it.components) {
+        if let Some(message) = &component.advisory {
+            let first = || Advisory {
+                component: name.clone(),
+                version: component.version.clone(),
+                message: message.clone(),
+                clusters: 0,
+            };
+            all.entry((name, &component.version))
+                .or_insert_with(first)
+                .clusters += 1;
+        }
+    }
+    all.into_values().collect()
 }
 
 fn activity(cluster: &Cluster, is_claimed: bool) -> Option<String> {

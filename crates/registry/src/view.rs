@@ -581,7 +581,8 @@ impl View {
                 changes.store_id = true;
                 self.store_id = None;
             }
-            Some(Key::StoreFormat | Key::Acme | Key::AcmeName | Key::ClientCa | Key::EtcdUsers) => {}
+            Some(Key::StoreFormat | Key::Acme | Key::AcmeName | Key::ClientCa | Key::EtcdUsers) => {
+            }
         }
     }
 

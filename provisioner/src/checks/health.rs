@@ -11,6 +11,8 @@ pub(crate) mod network;
 pub(crate) mod network_policy;
 pub(crate) mod oidc;
 pub(crate) mod routes;
+pub(crate) mod runtime;
+pub(crate) mod versions;
 pub(crate) mod volumes;
 pub(crate) mod webhooks;
 

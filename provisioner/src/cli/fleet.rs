@@ -3,6 +3,7 @@
 mod owner;
 mod rollout;
 mod run;
+mod runs;
 mod store;
 pub(super) mod text;
 mod unbind;
@@ -46,6 +47,9 @@ enum Command {
         /// List only this tenant's clusters
         #[arg(long)]
         tenant: Option<String>,
+        /// List only the clusters with this component: containerd=2.3, 'runc<1.4.5' or linkerd
+        #[arg(long, value_name = "COMPONENT=VERSION")]
+        runs: Option<runs::Runs>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -154,7 +158,9 @@ pub(super) fn run(args: &FleetArgs) -> Result<u8> {
         super::audit::record_own_command();
     }
     match &args.command {
-        Command::List { tenant, json } => list(&client, tenant.as_deref(), *json),
+        Command::List { tenant, runs, json } => {
+            list(&client, tenant.as_deref(), runs.as_ref(), *json)
+        }
         Command::Status { cluster, json } => status(&client, cluster.as_deref(), *json),
         Command::Run(args) => run::run(args, &config),
         Command::Store(command) => store::run(command, &args.config),
@@ -180,10 +186,27 @@ pub(super) fn run(args: &FleetArgs) -> Result<u8> {
     }
 }
 
-fn list(client: &Client, tenant: Option<&str>, json: bool) -> Result<u8> {
+fn list(
+    client: &Client,
+    tenant: Option<&str>,
+    runs: Option<&runs::Runs>,
+    json: bool,
+) -> Result<u8> {
     let mut fleet = client.fleet()?;
     let clusters = &mut fleet.clusters;
     clusters.retain(|it| tenant.is_none_or(|tenant| it.tenant == tenant));
+    if let Some(runs) = runs {
+        let unknown = clusters
+            .iter()
+            .filter(|it| it.phase == Phase::Running && it.components.is_empty());
+        output::warn(&Vec::from_iter(unknown.map(|it| {
+            format!(
+                "the versions of {} are unknown until its next health check",
+                it.name
+            )
+        })));
+        clusters.retain(|it| runs.selects(it));
+    }
     match json {
         true => print_json(&fleet.clusters)?,
         false => output::print(&text::list(&fleet))?,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::model::record::System;
+use broker::model::record::{Component, System};
 use serde::{Serialize, Serializer};
 
 use super::{Departures, Preview};
@@ -44,6 +44,8 @@ pub struct Status {
     pub pending: Option<Preview>,
     /// What the operator should know, such as a protection that is off. It does not affect `healthy`.
     pub notices: Vec<String>,
+    /// The third-party components that it uses, as its bundle has them.
+    pub components: BTreeMap<String, Component>,
     /// Whether there are no [problems of the platform](Status::platform_problems).
     pub platform_healthy: bool,
     /// Mistakes in the tenant's own objects, in the form of [`Status::problems`].
@@ -185,7 +187,16 @@ pub fn status(
     unreachable.extend(site.skipped());
     let mut view = wanted.view(&found);
     view.backup = options.plan.as_ref().and_then(|it| it.backup.clone());
-    let hosts = of_hosts(&view, &unreachable);
+    let mut hosts = of_hosts(&view, &unreachable);
+    let (mut runtimes, mut notices) = (health::runtime::check(&site, &view), Vec::new());
+    for host in &mut hosts {
+        if let Some(found) = runtimes.remove(&host.name) {
+            host.problems.extend(found.problem);
+            notices.extend(found.notice);
+        }
+    }
+    let components = health::versions::of(&view);
+    notices.extend(components.values().filter_map(|it| it.advisory.clone()));
     let etcd = health::etcd::Report::of(&view);
     let backups = health::backups::Report::of(&site, &view);
     let pings = health::api_master(&view).and_then(|it| health::network::problems(&site, it));
@@ -232,7 +243,8 @@ pub fn status(
             .plan
             .as_ref()
             .map(|it| Preview::of(wanted, &found, it, &unreachable)),
-        notices: Vec::new(),
+        notices,
+        components,
         platform_healthy: false,
         tenant_problems: Vec::new(),
         problems: Vec::new(),
@@ -398,6 +410,7 @@ mod tests {
             cluster: ClusterState::parse(&[]),
             routers: reach::Report::default(),
             notices: Vec::new(),
+            components: BTreeMap::new(),
             etcd: health::etcd::Report {
                 voters: 3,
                 answering: 2,

@@ -83,6 +83,7 @@ pub(super) fn of<'a>(
             .iter()
             .filter_map(|it| Some((it.name.clone(), it.system.clone()?)))
             .collect(),
+        components: status.components.clone(),
         is_blocked: !blockers.is_empty(),
         drift: status.pending.as_ref().map_or(Drift::None, drift),
     }

@@ -106,3 +106,13 @@ tests:
           - {labels: '{alertname="RouterAcmeRenewalOverdue", instance="stuck"}', value: 1}
           - {labels: '{alertname="RouterAcmeOrdersLimited", instance="limited"}', value: 1}
           - {labels: '{alertname="RouterAcmeFallbackUsed", instance="now"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'gatehouse_broker_clusters_with_advisory{instance="a", component="runc", version="1.4.3"}', values: "7x90"}
+      - {series: 'gatehouse_broker_clusters_with_advisory{instance="b", component="runc", version="1.4.3"}', values: "7x90"}
+      - {series: 'gatehouse_broker_clusters_with_advisory{instance="a", component="etcd", version="3.6.1"}', values: "7x60 stale"}
+    promql_expr_test:
+      - expr: count by (alertname, component) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{alertname="ComponentUnsupported", component="runc"}', value: 1}

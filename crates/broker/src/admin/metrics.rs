@@ -84,6 +84,8 @@ impl Numbers<'_> {
             gatehouse_broker_clusters_needing_attention = self.totals.need_attention;
             /// Running clusters that lack the latest release.
             gatehouse_broker_clusters_outdated = self.totals.outdated;
+            /// Running clusters with a component version that is out of support or has a known fault.
+            gatehouse_broker_clusters_with_advisory{component: it.component, version: it.version} = it.clusters, for it in &self.totals.advisories;
             /// Hosts that are acquired from the provider.
             gatehouse_broker_hosts = self.totals.hosts;
             /// Hosts of the built-in pool, by state: free, leased or unavailable.

@@ -148,11 +148,16 @@ fn select(fleet: &Fleet, selection: &Selection) -> Value {
     })
 }
 
-/// Whether each word is in one of the cluster's texts, in any case. `tenant:NAME` and the name of a state match exactly.
+/// Whether each word is in one of the cluster's texts, in any case. `tenant:NAME`, `COMPONENT=VERSION` and the name of a state match exactly.
 fn matches(cluster: &Summary, words: &[&str]) -> bool {
     words.iter().all(|word| {
         if let Some(tenant) = word.strip_prefix("tenant:") {
             return cluster.tenant == tenant;
+        }
+        if let Some((name, version)) = word.split_once('=')
+            && let Some(component) = cluster.components.get(name)
+        {
+            return component.version == version;
         }
         let word = word.to_lowercase();
         if Summary::STATES.contains(&word.as_str()) {

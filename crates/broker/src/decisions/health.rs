@@ -38,6 +38,11 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         },
         certificate_days: report.certificate_days,
         systems: report.systems.clone(),
+        // A check that could not run reports none.
+        components: match report.components.is_empty() {
+            true => before.components,
+            false => report.components.clone(),
+        },
         unknown_since: report
             .workers_down
             .is_none()

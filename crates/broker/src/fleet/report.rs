@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::infrastructure::Infrastructure;
 use crate::model::obstacle::Obstacle;
 use crate::model::record::{
-    Chore, OperationKind, OperationState, Phase, SlotState, Subject, System,
+    Chore, Component, OperationKind, OperationState, Phase, SlotState, Subject, System,
 };
 
 /// Seconds since 1970.
@@ -69,6 +69,22 @@ pub struct Totals {
     /// Hosts on which an update waits for a reboot.
     #[serde(default)]
     pub need_reboot: usize,
+    /// The component versions that should be replaced.
+    #[serde(default)]
+    pub advisories: Vec<Advisory>,
+}
+
+/// A component version that is out of support or has a known fault.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Advisory {
+    /// The component's name.
+    pub component: String,
+    /// Its version.
+    pub version: String,
+    /// What is wrong, and what to use.
+    pub message: String,
+    /// The running clusters that have it.
+    pub clusters: usize,
 }
 
 /// One cluster in brief.
@@ -119,6 +135,9 @@ pub struct Summary {
     /// The operating system of each node, as of the last check.
     #[serde(default)]
     pub systems: BTreeMap<String, System>,
+    /// The components of a running cluster, as of the last check.
+    #[serde(default)]
+    pub components: BTreeMap<String, Component>,
 }
 
 /// The result of a running cluster's last health check.

@@ -2,6 +2,7 @@
 
 mod binding;
 mod cluster;
+mod component;
 mod controls;
 mod host;
 mod operation;
@@ -13,6 +14,7 @@ mod volumes;
 pub use self::system::System;
 pub use binding::Binding;
 pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Loss, Phase, Shape};
+pub use component::Component;
 pub use controls::Controls;
 pub(crate) use controls::LONGEST_GAP;
 pub use host::Host;

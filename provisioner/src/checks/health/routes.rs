@@ -44,11 +44,15 @@ pub(crate) fn wait_for_api(site: &Site<'_>, edge: &Edge) {
     let waited = site.poll(tenant, "the API's route", GRACE).remaining(|| {
         let instances = registry::instances(edge, tenant)?;
         let is_announced = instances.iter().any(|it| it.hosts.contains(&route));
-        Ok(Vec::from_iter((!is_announced).then_some("no master announces it")))
+        Ok(Vec::from_iter(
+            (!is_announced).then_some("no master announces it"),
+        ))
     });
     if waited.is_ok_and(|obstacles| !obstacles.is_empty()) {
         let unit = registrar::UNIT;
-        site.environment.notice(&format!("No master announces {route} yet; see `journalctl -u {unit}` there."));
+        site.environment.notice(&format!(
+            "No master announces {route} yet; see `journalctl -u {unit}` there."
+        ));
     }
 }
 

@@ -123,6 +123,17 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
             "The clock jumped, or no broker ran, from {before} to {after}. Purges are postponed.\n"
         );
     }
+    let advisories = totals.advisories.iter();
+    text += &quotes(
+        "Versions to replace",
+        advisories.map(|it| {
+            format!(
+                "{} ({})",
+                it.message,
+                counted(it.clusters as u64, "cluster")
+            )
+        }),
+    );
     text += &quotes("Problems of the broker", fleet.problems.iter().map(problem));
     let unfinished = fleet
         .reconfiguration
@@ -220,6 +231,25 @@ pub(super) fn details(details: &Details) -> String {
         text.extend(value.map(|it| format!("{name:14}{}\n", cell(&it))));
     }
     text += &quotes("Problems", cluster.problems.iter().map(problem));
+    let versions = Vec::from_iter(
+        cluster
+            .components
+            .iter()
+            .map(|(name, it)| format!("{name} {}", it.version)),
+    );
+    text += &quotes(
+        "Components",
+        (!versions.is_empty())
+            .then(|| versions.join(", "))
+            .into_iter(),
+    );
+    text += &quotes(
+        "Versions to replace",
+        cluster
+            .components
+            .values()
+            .filter_map(|it| it.advisory.clone()),
+    );
     text += &quotes("For the tenant", cluster.notices.iter().cloned());
     if cluster.phase == Phase::Running && cluster.problems.iter().any(|it| it.source == "delete") {
         text += &format!(

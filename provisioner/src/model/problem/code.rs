@@ -61,6 +61,8 @@ pub enum Code {
     Route,
     /// A router does not serve the cluster or the broker.
     Router,
+    /// A worker cannot start a container.
+    Runtime,
     /// The Kubernetes version is a downgrade, or skips a minor version.
     UpgradePath,
     /// A component's version is unsupported, or has a known fault.

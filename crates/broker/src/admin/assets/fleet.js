@@ -19,7 +19,8 @@ import { counted, element, find, number, setText } from "./text.js";
  * @property {{task: string, at: number}[]} due
  *
  * @typedef {{state: string, cluster: Cluster, more_problems: number}} Row
- * @typedef {{clusters: number, tenants: number, hosts: number, states: Record<string, number>, busy: number, need_attention: number, outdated: number}} Totals
+ * @typedef {{component: string, version: string, message: string, clusters: number}} Advisory
+ * @typedef {{advisories: Advisory[], clusters: number, tenants: number, hosts: number, states: Record<string, number>, busy: number, need_attention: number, outdated: number}} Totals
  * @typedef {{state: string, release: string, failure: {cluster: string, error: string} | null, upgraded: number, left: number, skipped: number}} Upgrade
  *
  * @typedef {object} Infrastructure
@@ -59,6 +60,7 @@ export function showState(state) {
 export function showOverview(fleet) {
   const { version, store_connected, latest_release, paused, problems, totals, upgrade } = fleet;
   showInfrastructure(fleet);
+  showAdvisories(totals.advisories);
   showState(store_connected ? "serving" : "store unavailable");
   setText(find("#process"), `version ${version}`);
   const states = (/** @type {string[]} */ names) => counts(names.map((it) => [it, totals.states[it] ?? 0]));
@@ -79,6 +81,18 @@ export function showOverview(fleet) {
   if (failure) alerts.push(`The fleet upgrade stopped at ${failure.cluster}: ${failure.error}`);
   find("#stopped").hidden = alerts.length === 0;
   setText(find("#stopped"), alerts.join(". "));
+}
+
+/** @param {Advisory[]} advisories */
+function showAdvisories(advisories) {
+  const list = element("ul", "");
+  for (const { component, version, message, clusters } of advisories) {
+    const link = element("a", "", counted(clusters, "cluster"));
+    link.setAttribute("href", `#${new URLSearchParams({ q: `${component}=${version}` })}`);
+    list.appendChild(element("li", "", link)).append(`: ${message}`);
+  }
+  find("#advisories").hidden = advisories.length === 0;
+  if (!list.isEqualNode(find("#advisories ul"))) find("#advisories ul").replaceWith(list);
 }
 
 /** @param {Fleet} fleet */

@@ -182,6 +182,9 @@ pub struct Health {
     pub needs_replacement: bool,
     /// The operating system of each node that responded.
     pub systems: BTreeMap<String, System>,
+    /// The components that it uses, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub components: BTreeMap<String, super::Component>,
 }
 
 /// Volumes that were given up with their host.
