@@ -27,6 +27,22 @@ fetch_kubernetes() {
     esac
 }
 
+# Traefik and helm, and the Gateway API's CRDs from its Go module.
+fetch_gateway() (
+    conda_forge "$cache/traefik-3.7.1" 1 bin \
+        linux-64/traefik-3.7.1-h1266ff2_0.conda:3b807f754028a8c3df7e3f3abc88c441b33dc6d85601ec14faaca91b106a448a || exit
+    conda_forge "$cache/helm-4.2.0" 1 bin \
+        linux-64/kubernetes-helm-4.2.0-h519d9b9_0.conda:3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b || exit
+    mkdir -p "$cache/gateway-api-1.5.1" && cd "$cache/gateway-api-1.5.1" || exit
+    [ ! -f standard.yaml ] || exit 0
+    address=https://proxy.golang.org/sigs.k8s.io/gateway-api/@v/v1.5.1.zip
+    curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output "$$.zip" "$address" ||
+        die "cannot download $address: check the network and try again"
+    echo "474ff932fcac6660b4dd3ac361917b2ac2cdbb10f7e815028158c4e5c4de87ae  $$.zip" | sha256sum --check --status ||
+        die "$address does not have the pinned SHA-256: check your proxy"
+    bsdtar -xOf "$$.zip" '*/config/crd/standard/*.yaml' | sed 's/^apiVersion:/---\n&/' >"$$.yaml" && mv "$$.yaml" standard.yaml && rm "$$.zip"
+)
+
 # kubernetes_release VARIABLE VERSION BUILD SERVER NODE CLIENT: the last three are the SHA-256 sums of its packages. If the
 # environment variable names a directory, that is checked and nothing is downloaded.
 kubernetes_release() {

@@ -40,7 +40,7 @@ only_download() {
 packages_for() {
     for need; do
         case $need in
-            nextest | seaweedfs | kubernetes*) echo "$NEEDS_CONDA" ;;
+            nextest | seaweedfs | gateway | kubernetes*) echo "$NEEDS_CONDA" ;;
             glewlwyd) echo 'sqlite3:sqlite3 libcbor0.8:/usr/lib/*/libcbor.so.0.8 libconfig9:/usr/lib/*/libconfig.so.9' \
                 'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
             postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
@@ -74,6 +74,7 @@ download() {
             seaweedfs)
                 conda_forge "$cache/seaweedfs-4.18" 1 bin \
                     linux-64/seaweedfs-4.18-hfc2019e_0.conda:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
+            gateway) fetch_gateway ;;
             kubernetes*) fetch_kubernetes "$need" ;;
             schemathesis | checkov) python_tool "$need" ;;
         esac || return

@@ -119,6 +119,7 @@ long_tier() {
         case $name in
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             volumes) all="$all $CLUSTER seaweedfs" ;;
+            gateway) all="$all $CLUSTER gateway" ;;
             snapshots) all="$all $CLUSTER postgres" ;;
             database) all="$all $CLUSTER kubernetes-previous postgres" ;;
             day) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble chromium:chromium" ;;

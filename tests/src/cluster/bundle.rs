@@ -93,7 +93,8 @@ const OWN: [(&str, &str, &str); 6] = [
 ];
 
 /// Licences of what is not under Apache-2.0.
-const LICENCES: [(&str, &str); 6] = [
+const LICENCES: [(&str, &str); 7] = [
+    ("traefik", "MIT"),
     ("restic", "BSD-2-Clause"),
     ("ingress-nginx", "Apache-2.0 AND BSD-2-Clause"),
     ("nginx-ingress", "Apache-2.0 AND BSD-2-Clause"),
@@ -160,6 +161,25 @@ impl Bundle {
         Self::cached("debian-13", &sources)
     }
 
+    /// The current one with Traefik and the Gateway API.
+    ///
+    /// # Errors
+    /// As [`Bundle::of`].
+    pub fn with_gateway() -> Result<Self> {
+        if std::env::var_os(VARIABLE).is_some_and(|it| !it.is_empty()) {
+            return Self::current();
+        }
+        let mut sources = Sources::find(Release::Newer, &Kubernetes::Current.directory()?)?;
+        let version = parts::GATEWAY_API;
+        let definitions = parts::downloaded(&format!("gateway-api-{version}/standard.yaml"))?;
+        sources.programs.insert(
+            format!("gateway-api/{version}/manifests/gateway-api.yaml"),
+            definitions,
+        );
+        sources.has_traefik = true;
+        Self::cached("gateway", &sources)
+    }
+
     fn cached(name: &str, sources: &Sources) -> Result<Self> {
         let place = program::build_folder()?.join("bundles").join(name);
         fs::create_dir_all(&place)?;
@@ -216,6 +236,29 @@ pub fn open_item(bundle: &Path, name: &str) -> Result<Take<File>> {
     bail!("bundle {} has no {name}", bundle.display())
 }
 
+/// Copies a bundle directory, with other content for some items.
+///
+/// # Errors
+/// If it is no directory, or lacks one of them.
+pub fn derive(bundle: &Path, copy: &Path, items: &[(&str, &[u8])]) -> Result<()> {
+    Tool::new("cp")
+        .args(["-r"])
+        .args([bundle, copy])
+        .succeed()?;
+    let mut manifest: serde_json::Value =
+        serde_json::from_slice(&fs::read(copy.join("bundle.json"))?)?;
+    for (name, bytes) in items {
+        fs::write(copy.join(name), bytes)?;
+        let mut entries = manifest["items"].as_array_mut().into_iter().flatten();
+        let entry = entries
+            .find(|it| it["name"] == *name)
+            .with_context(|| format!("no {name}"))?;
+        entry["bytes"] = bytes.len().into();
+        entry["sha256"] = super::sha256(bytes).into();
+    }
+    Ok(fs::write(copy.join("bundle.json"), manifest.to_string())?)
+}
+
 /// The entry of an item in any bundle's manifest.
 ///
 /// # Errors
@@ -240,6 +283,7 @@ pub fn programs(kubernetes: &Path) -> Result<BTreeMap<String, PathBuf>> {
 struct Sources {
     parts: Parts,
     programs: BTreeMap<String, PathBuf>,
+    has_traefik: bool,
 }
 
 impl Sources {
@@ -285,7 +329,11 @@ impl Sources {
             format!("restic/{restic}/restic"),
             parts::downloaded(&format!("restic-{restic}/restic"))?,
         );
-        Ok(Self { parts, programs })
+        Ok(Self {
+            parts,
+            programs,
+            has_traefik: false,
+        })
     }
 
     /// Tells whether anything is another one than before, without reading it. Images are made by this crate, and the doubles
@@ -352,6 +400,12 @@ impl Sources {
                 .and_then(|it| it.split(':').next());
             let item = item.context("an image has a name")?;
             image.save(&place(&format!("{component}/{version}/images/{item}.tar"))?)?;
+        }
+        if self.has_traefik {
+            Image::traefik(&self.parts)?.save(&place(&format!(
+                "traefik/{}/images/traefik.tar",
+                parts::TRAEFIK
+            ))?)?;
         }
         for entry in fs::read_dir(releases)? {
             let entry = entry?;

@@ -117,6 +117,18 @@ impl Image {
         Ok(image)
     }
 
+    /// conda-forge's Traefik. The official image's entry point also passes flags to it.
+    ///
+    /// # Errors
+    /// If it has not been downloaded.
+    pub fn traefik(parts: &Parts) -> Result<Self> {
+        let binary = parts::downloaded(&format!("traefik-{}/traefik", parts::TRAEFIK))?;
+        let mut image =
+            Self::new("gatehouse.test/traefik:1", &[]).program(parts, &binary, "/traefik")?;
+        image.entry.push("/traefik".to_owned());
+        Ok(image)
+    }
+
     /// The double of ingress-nginx, with Debian's NGINX.
     ///
     /// # Errors

@@ -127,6 +127,10 @@ pub fn coredns() -> Result<PathBuf> {
 
 /// The version of conda-forge's restic.
 pub const RESTIC: &str = "0.18.1";
+/// The version of Traefik.
+pub const TRAEFIK: &str = "3.7.1";
+/// The version of the CRDs of the Gateway API.
+pub const GATEWAY_API: &str = "1.5.1";
 
 /// Something that `./x` downloads into its cache: `seaweedfs-4.18/weed`.
 ///

@@ -144,9 +144,17 @@ impl Person {
     /// # Errors
     /// If it cannot be run.
     pub fn try_kubectl(&self, arguments: &[&str], input: &str) -> Result<Output> {
-        let kubectl = self.kubectl.to_str().context("a path that is no UTF-8")?;
+        self.run(&self.kubectl, arguments, input)
+    }
+
+    /// Any client that reads the kubeconfig, such as helm.
+    ///
+    /// # Errors
+    /// If it cannot be run.
+    pub fn run(&self, client: &std::path::Path, arguments: &[&str], input: &str) -> Result<Output> {
+        let client = client.to_str().context("a path that is no UTF-8")?;
         Tool::new("unshare")
-            .args(self.line(kubectl, arguments))
+            .args(self.line(client, arguments))
             .environment("KUBECONFIG", &self.kubeconfig.to_string_lossy())
             .environment("HOME", &self.home.to_string_lossy())
             .namespace(Some(&self.namespace))

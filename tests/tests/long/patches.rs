@@ -1,0 +1,121 @@
+//! A patch counts when it runs: a broken runtime stops at one worker, and a rebuilt image reaches its pods. Needs root.
+
+use std::fs;
+
+use harness::checks::Checks;
+use harness::cluster::bundle::{self, Bundle};
+use harness::cluster::images::Image;
+use harness::cluster::parts::Parts;
+use harness::cluster::provisioned::{ClusterPlan, Site, shop};
+use harness::cluster::wait;
+
+/// It reports its version and manages running containers, and creates none.
+const BROKEN_RUNC: &[u8] =
+    b"#!/bin/sh\ncase \" $* \" in *\" create \"*) exit 1 ;; esac\nexec /root/runc \"$@\"\n";
+const WORKERS: [&str; 2] = ["w1", "w2"];
+
+#[test]
+fn a_broken_runtime_stops_at_one_worker_and_a_fix_runs() {
+    let bundle = Bundle::current().unwrap();
+    let mut site = Site::start("patches", &["m1", "w1", "w2"], bundle.folder()).unwrap();
+    let plan = ClusterPlan {
+        more: "eviction: {max_unavailable: 2}\n".to_owned(),
+        ..ClusterPlan::new(1, 2)
+    };
+    site.write_cluster(&plan).unwrap();
+    site.apply().unwrap();
+    let person = site.open_shop("acme-7", &WORKERS).unwrap();
+    for worker in WORKERS {
+        site.host(worker)
+            .succeed(&["cp", "/opt/gatehouse/bin/runc", "/root"])
+            .unwrap();
+    }
+    let mut checks = Checks::default();
+
+    use_bundle(
+        &mut site,
+        &bundle,
+        &plan,
+        "broken",
+        &[("runc", BROKEN_RUNC)],
+    );
+    let is_broken = |worker| {
+        site.host(worker)
+            .succeed(&["head", "-c2", "/opt/gatehouse/bin/runc"])
+            .unwrap()
+            == "#!"
+    };
+    let apply_twice = || {
+        for _ in 0..2 {
+            site.provision(&["apply", "--yes"], 1).unwrap();
+            assert_eq!(WORKERS.map(is_broken), [true, false]);
+        }
+    };
+    checks.run(|| {
+        drop(
+            person
+                .meanwhile("broken-runtime", &shop("acme-7"), apply_twice)
+                .unwrap(),
+        )
+    });
+    let status = site.provision(&["status"], 1).unwrap().stdout;
+    checks.run(|| {
+        assert_eq!(
+            status.matches("cannot start a container").count(),
+            1,
+            "{status}"
+        )
+    });
+
+    let dns = Image::dns(&Parts::get().unwrap())
+        .unwrap()
+        .file("/rebuilt", "", 0o644);
+    dns.save(&site.home.join("dns.tar")).unwrap();
+    let dns = fs::read(site.home.join("dns.tar")).unwrap();
+    let shim = [
+        fs::read(bundle.folder().join("containerd-shim-runc-v2")).unwrap(),
+        vec![0],
+    ]
+    .concat();
+    let before = dns_images(&site);
+    use_bundle(
+        &mut site,
+        &bundle,
+        &plan,
+        "fixed",
+        &[("images/dns.tar", &dns), ("containerd-shim-runc-v2", &shim)],
+    );
+    site.apply().unwrap();
+    wait::until_true("the old DNS pods to end", || {
+        dns_images(&site).iter().all(|it| !before.contains(it))
+    })
+    .unwrap();
+    let status = site.provision(&["status"], 0).unwrap().stdout;
+    assert!(
+        status.contains("w1 still runs replaced binaries") && status.contains("containerd-shim"),
+        "{status}"
+    );
+}
+
+fn use_bundle(
+    site: &mut Site,
+    base: &Bundle,
+    plan: &ClusterPlan,
+    name: &str,
+    items: &[(&str, &[u8])],
+) {
+    site.bundle = site.home.join(name);
+    bundle::derive(base.folder(), &site.bundle, items).unwrap();
+    site.write_cluster(plan).unwrap();
+}
+
+fn dns_images(site: &Site) -> Vec<String> {
+    let ids = "-o=jsonpath={.items[*].status.containerStatuses[0].imageID}";
+    let ids = site
+        .kubectl(
+            "m1",
+            &["get", "pods", "-n=kube-system", "-l=k8s-app=kube-dns", ids],
+        )
+        .unwrap();
+    ids.split(' ').map(str::to_owned).collect()
+}
