@@ -76,6 +76,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container: *debian
+    strategy:
+      fail-fast: false
+      matrix:
+        kubernetes: ["1.35", "1.36", "1.37"]
     steps:
       - *checkout
       - *trust
@@ -83,7 +87,20 @@ jobs:
         run: "./x test docs references::"
       - name: Create a bundle of the upstream releases
         run: |
-          target/debug/provisioner bundle create --kubernetes 1.34.3 --with linkerd=edge-26.8.3 --output target/official.tar
+          target/debug/provisioner bundle create --kubernetes ${{ matrix.kubernetes }} --with linkerd=default --output target/official.tar
           echo "GATEHOUSE_TEST_BUNDLE=$PWD/target/official.tar" >>"$GITHUB_ENV"
       - run: ./x test clusters
-      - run: ./x test long single addons verify restored
+      - run: ./x test long single addons verify restored gateway
+
+  # The test hosts are x86-64, so only the unit tests and the downloads are covered.
+  arm64:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    container: rust:bookworm
+    steps:
+      - *checkout
+      - *trust
+      - run: cargo test --locked --workspace --lib
+      - run: cargo build --locked --bin provisioner --bin provisioner-agent --bin router --bin nodeguard
+      - run: target/debug/provisioner bundle create --kubernetes 1.37 --output target/official.tar
