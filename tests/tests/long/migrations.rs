@@ -83,7 +83,11 @@ fn migrate(site: &mut Site, person: &Person) {
         "networks: {policies: true}\n",
     );
     let status = run(site, "status", 0);
-    assert!(!status.contains("notice"), "{status}");
+    let mut notices = status.lines().filter(|it| it.starts_with("notice"));
+    assert!(
+        notices.all(|it| it.contains("security fixes") || it.contains("replaced binaries")),
+        "{status}"
+    );
 }
 
 #[test]

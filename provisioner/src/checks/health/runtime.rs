@@ -15,9 +15,15 @@ use crate::model::untrusted;
 const TIMEOUT_SECONDS: u64 = 60;
 /// A worker chooses how many names it reports.
 const MAX_NAMES: usize = 8;
-/// Prints the binary and the name of each process from the store.
+/// Prints the binary and the name of each process from the store. A shim starts itself again by its checksum, so only its
+/// first argument identifies it; `read` drops the separators.
 const PROCESSES: &str = r#"find /proc/[0-9]*/exe -maxdepth 0 -lname "$1/*" -printf '%h %l\n' 2>/dev/null |
-while read -r process binary _; do read -r name <"$process/comm" && echo "$binary $name"; done; :"#;
+while read -r process binary _; do
+    read -r name <"$process/comm" || continue
+    read -r line <"$process/cmdline"
+    case $line in "$binary-namespace"*) name=containerd-shim ;; esac
+    echo "$binary $name"
+done; :"#;
 
 /// What one host's checks found.
 pub(crate) struct Findings {

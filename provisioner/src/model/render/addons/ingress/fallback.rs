@@ -5,10 +5,11 @@ use config::cluster::ClusterSpec;
 
 use super::{CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, forwarded};
 use crate::model::render::addons::gateway;
+use crate::model::render::ingress_certificate::SERVER_NAME;
 use crate::model::render::{DNS_SERVICE, nth};
 
 /// For the `http` block. NGINX prefers the exact and wildcard names of Ingresses to a regular expression. Health checks come
-/// by address or for `0-apps-`, and stay with the default server.
+/// by address, for `0-apps-` or for the certificate's name, and stay with the default server.
 pub(super) fn server(spec: &ClusterSpec, port: u16) -> Option<String> {
     let (backend, dns) = (
         gateway::backend(spec)?,
@@ -47,7 +48,7 @@ keepalive 64;
     text += &format!(
         r#"server {{
 listen {port};
-server_name "~^(?!0-apps-).*[a-z]$";
+server_name "~^(?!0-apps-|{SERVER_NAME}$).*[a-z]$";
 set_real_ip_from {trusted};
 real_ip_header X-Forwarded-For;
 real_ip_recursive on;
