@@ -418,7 +418,7 @@ lint() {
     check_format
     stage 'module layering' floors
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
-        docs/examples/*.sh tests/tests/long/*.sh tests/tests/long/platform/*.sh
+        docs/examples/*.sh provisioner/src/model/render/*.sh tests/tests/long/*.sh tests/tests/long/platform/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage 'tsc of the fleet page' tsc --checkJs --project crates/broker/src/admin/assets/jsconfig.json
     stage actionlint workflows

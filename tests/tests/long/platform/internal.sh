@@ -18,6 +18,7 @@ page_from edge-2
 
 # An edge host has no key to a cluster or to the platform.
 expect 0 'edge-1 *edge' sh -c 'provisioner platform status || true'
+# shellcheck disable=SC2029 # the password is known here
 ssh edge-1 "find /etc /var/lib/gatehouse -type f -exec grep -lE 'PRIVATE KEY|AGE-SECRET-KEY|$(provisioner platform password)' {} +" >keys
 expect 1 '' sh -c 'grep -vE "^/etc/ssh/|^/etc/gatehouse/pki/(registry|store).key|^/var/lib/gatehouse/router/" keys || { echo none; false; }'
 expect 28 '' curl --max-time 2 "https://$(address i1):443"

@@ -76,6 +76,7 @@ first=$(provisioner fleet status shop --json | jq -r '.backups[-1].path')
 expect 0 verified provisioner fleet run shop backup verify "$first"
 osb DELETE 'shop?accepts_incomplete=true&service_id=gatehouse-kubernetes&plan_id=single'
 eventually sh -c 'provisioner fleet status shop --json | jq -e ".phase == \"deleted\""'
+# shellcheck disable=SC2029 # the path is known here
 ssh edge-3 cat "$(provisioner fleet status shop --json | jq -r '.backups[0].path')" >final.backup
 expect 1 'decrypt' provisioner platform backup verify final.backup --identity old/etc/gatehouse/secrets/backup.key
 
