@@ -86,6 +86,9 @@ enum Command {
     Pause {
         /// Name or instance ID of a cluster [default: the whole fleet]
         cluster: Option<String>,
+        /// Let the rollout of shared settings run, until the next `pause` or `resume`
+        #[arg(long, conflicts_with = "cluster")]
+        allow_reconfigure: bool,
     },
     /// End a pause, or close the circuit breaker
     ///
@@ -167,7 +170,14 @@ pub(super) fn run(args: &FleetArgs) -> Result<u8> {
         Command::Upgrade(args) => rollout::run(&client, &config, Subject::Release, args),
         Command::Reconfigure(args) => rollout::run(&client, &config, Subject::Settings, args),
         Command::Maintain(args) => rollout::run(&client, &config, Subject::Hosts, args),
-        Command::Pause { cluster } => set_paused(&client, cluster.as_deref(), true),
+        Command::Pause {
+            allow_reconfigure: true,
+            ..
+        } => {
+            output::print(&text::holds(&client.pause_except_settings()?))?;
+            Ok(OK)
+        }
+        Command::Pause { cluster, .. } => set_paused(&client, cluster.as_deref(), true),
         Command::Resume { cluster } => set_paused(&client, cluster.as_deref(), false),
         Command::Unbind(args) => unbind::run(&client, args),
         Command::Replace(args) => replace(&client, args),

@@ -459,14 +459,7 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             brokers,
             key,
         } => pool::enrol(site, brokers, target, key),
-        Change::RollOut {
-            skip,
-            is_restored: false,
-        } => broker::roll_out(site, host, skip),
-        Change::RollOut { skip, .. } => {
-            broker::fleet(site, host, &["resume"])?;
-            broker::roll_out(site, host, skip).and(broker::fleet(site, host, &["pause"]).map(drop))
-        }
+        Change::RollOut { skip, is_restored } => broker::roll_out(site, host, skip, *is_restored),
     }
 }
 

@@ -124,6 +124,22 @@ fn a_dead_master_is_replaced_once_neither_its_cluster_nor_the_fleet_is_paused() 
 }
 
 #[test]
+fn a_pause_can_let_settings_pass_and_nothing_else() {
+    let broker = watchful();
+    let name = broker.client().create("a", "large");
+    prints(&broker, "reconfigure --wait", true, "is done");
+    prints(&broker, "pause --allow-reconfigure", true, "paused for all");
+    let applies = broker.world.state().count(Verb::Apply, &name);
+    edit_plans(&broker, "192.0.2.200", "192.0.2.201");
+    broker.restart();
+    prints(&broker, "reconfigure --wait", true, "is done");
+    assert!(broker.world.state().count(Verb::Apply, &name) > applies);
+    broker.world.state().host(&name, "master-1").is_down = true;
+    several_checks(&broker, &name);
+    assert_eq!(broker.world.state().count(Verb::Acquire, &name), 5);
+}
+
+#[test]
 fn an_outage_is_shown_during_a_pause_and_needs_a_resume_of_its_own() {
     let broker =
         Broker::start(json!({"maintenance": {"check_every": "200ms", "replace_after": "8s"}}));

@@ -103,6 +103,11 @@ impl Client {
         self.call(&Request::SetPaused(is_paused))
     }
 
+    /// Pauses the whole fleet, but lets a rollout of settings run.
+    pub fn pause_except_settings(&self) -> Result<Fleet, ClientError> {
+        self.call(&Request::PauseExceptSettings)
+    }
+
     /// Runs a command on a cluster's record.
     pub fn command(&self, cluster: &str, command: Command) -> Result<Details, ClientError> {
         let cluster = cluster.to_owned();

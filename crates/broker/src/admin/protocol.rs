@@ -27,6 +27,7 @@ pub(super) enum Request {
     Unbind(BindingSelection),
     Command { cluster: String, command: Command },
     SetPaused(bool),
+    PauseExceptSettings,
     Roll(RolloutOptions),
     Cancel(Subject),
     BackUpStore,

@@ -108,6 +108,14 @@ async fn respond(broker: &Broker, request: Request) -> Result<Vec<u8>, Rejection
             catch_up(broker, keys::CONTROLS).await?;
             Ok(encode(Ok(reporter(broker).fleet(&broker.view.snapshot()))))
         }
+        Request::PauseExceptSettings => {
+            operator::change_controls(broker, |it| {
+                (it.is_paused, it.allows_settings) = (true, true)
+            })
+            .await?;
+            catch_up(broker, keys::CONTROLS).await?;
+            Ok(encode(Ok(reporter(broker).fleet(&broker.view.snapshot()))))
+        }
         Request::Command { cluster, command } => {
             let (name, settings) = (
                 find(broker, &cluster)?.0.name.clone(),

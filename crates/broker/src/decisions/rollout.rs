@@ -6,7 +6,7 @@ use crate::model::clock::{DAY, Millis, after, plausible};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::obstacle::Obstacle;
 use crate::model::record::{
-    Cluster, Phase, Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState,
+    Chore, Cluster, Phase, Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState,
 };
 use crate::model::situation::Situation;
 
@@ -113,9 +113,14 @@ pub(crate) fn obstacle(
 ) -> Option<Obstacle> {
     let is_upgrade = rollout.subject() != Subject::Settings;
     let rest = RETRY_CHECKS * at.config.maintenance.check_every;
+    let chore = if is_upgrade {
+        Chore::Upgrade
+    } else {
+        Chore::Reconfigure
+    };
     if rollout.skip.contains(&cluster.name) {
         Some(Obstacle::Skipped)
-    } else if at.is_paused(cluster) {
+    } else if at.holds(chore, cluster) {
         Some(Obstacle::Paused)
     } else if cluster.operation.is_in_progress()
         || Subject::ALL.iter().any(|it| is_active(*it, cluster))

@@ -157,7 +157,7 @@ fn most_urgent(
     is_wanted: impl Fn(Chore) -> bool,
 ) -> Option<(Millis, Task)> {
     let chores = chores(cluster, at).into_iter().filter(|it| is_wanted(it.1));
-    let allowed = chores.filter(|it| !(it.1.is_change() && at.is_paused(cluster)));
+    let allowed = chores.filter(|it| !at.holds(it.1, cluster));
     let (due, chore) = allowed.min_by_key(|(due, chore)| (at.now.max(*due), *chore))?;
     Some((due, Task::Chore(chore)))
 }

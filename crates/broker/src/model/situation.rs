@@ -5,7 +5,7 @@ use std::sync::Arc;
 use config::broker::{BrokerConfig, Release, Template};
 
 use crate::model::clock::Millis;
-use crate::model::record::{Backup, Cluster, Controls, Settings, UpgradeState};
+use crate::model::record::{Backup, Chore, Cluster, Controls, Settings, UpgradeState};
 
 /// What a broker has read from its files.
 pub(crate) struct Policy {
@@ -57,6 +57,13 @@ impl Policy {
 impl Situation<'_> {
     pub(crate) fn is_paused(&self, cluster: &Cluster) -> bool {
         self.controls.is_paused || cluster.is_paused
+    }
+
+    /// Whether a pause holds this chore back.
+    pub(crate) fn holds(&self, chore: Chore, cluster: &Cluster) -> bool {
+        let is_exempt =
+            chore == Chore::Reconfigure && self.controls.allows_settings && !cluster.is_paused;
+        chore.is_change() && self.is_paused(cluster) && !is_exempt
     }
 
     pub(crate) fn is_window_open(&self, cluster: &Cluster) -> bool {

@@ -140,7 +140,7 @@ impl<'a> Recovery<'a> {
         }
         let mut transaction = Transaction::begin(&self.store);
         let mut controls: Controls = transaction.get(keys::CONTROLS).await?.unwrap_or_default();
-        controls.is_paused = true;
+        controls.set_paused(true);
         transaction.put(keys::CONTROLS.to_owned(), &controls, None);
         // This directory is the current one, whichever was in sync.
         for entry in transaction.read(Range::prefix(keys::REPLICATION)).await? {

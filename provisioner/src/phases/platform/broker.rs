@@ -7,6 +7,7 @@ use agent::edge::{LEASES_FILE, SNAPSHOT, Task};
 use anyhow::{Context as _, Result, bail, ensure};
 use broker::fleet::{Fleet, FleetUpgrade, FleetUpgradeState};
 use broker::model::obstacle::Obstacle;
+use linking::capability::Capability;
 
 use crate::backup::platform::{self as archive, PROVISIONER, discard_snapshot};
 use crate::host::site::Site;
@@ -126,8 +127,13 @@ pub(super) fn await_replica(site: &Site<'_>, host: &str, names: &[String]) -> Re
         })
 }
 
-/// Starts the broker's rollout of its settings, and waits for it.
-pub(super) fn roll_out(site: &Site<'_>, host: &str, skip: &[String]) -> Result<()> {
+/// Starts the broker's rollout of its settings, and waits for it. A restored broker stays paused for everything else.
+pub(super) fn roll_out(
+    site: &Site<'_>,
+    host: &str,
+    skip: &[String],
+    is_restored: bool,
+) -> Result<()> {
     // A new rollout retries blocked clusters at once. There may be none to cancel.
     let _ = fleet(site, host, &["reconfigure", "--cancel"]);
     let skip = skip.iter().flat_map(|it| ["--skip", it]);
@@ -136,6 +142,20 @@ pub(super) fn roll_out(site: &Site<'_>, host: &str, skip: &[String]) -> Result<(
         host,
         &Vec::from_iter(["reconfigure", "--parallel", "4"].into_iter().chain(skip)),
     )?;
+    if !is_restored {
+        return wait_for_settings(site, host);
+    }
+    let is_old = site
+        .bundle
+        .is_some_and(|it| it.binary_lacks("provisioner", Capability::Replication));
+    match is_old {
+        true => fleet(site, host, &["resume"])?,
+        false => fleet(site, host, &["pause", "--allow-reconfigure"])?,
+    };
+    wait_for_settings(site, host).and(fleet(site, host, &["pause"]).map(drop))
+}
+
+fn wait_for_settings(site: &Site<'_>, host: &str) -> Result<()> {
     let clock = &site.environment.clock;
     let (mut done, mut since) = (0, clock.now());
     site.poll(host, "the clusters", TIMEOUT).require(|| {

@@ -12,6 +12,9 @@ pub(crate) const LONGEST_GAP: Millis = 5 * 60 * 1000;
 pub struct Controls {
     /// Whether automatic changes are paused for all clusters.
     pub is_paused: bool,
+    /// Whether a rollout of settings runs despite that pause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_settings: bool,
     /// The last `fleet resume` outside a pause. Hosts that failed before it do not open the circuit breaker.
     pub resumed: Millis,
     /// The last heartbeat.
@@ -25,6 +28,7 @@ pub struct Controls {
 impl Controls {
     /// Ending a pause leaves the circuit breaker open: the operator may not have seen it yet.
     pub(crate) fn set_paused(&mut self, is_paused: bool) {
+        self.allows_settings = false;
         if !std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
             self.resumed = self.heartbeat;
         }

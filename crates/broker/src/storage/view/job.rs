@@ -56,7 +56,6 @@ impl Job {
         let has_left = |node: &String| cluster.working_nodes().all(|it| it.name != *node);
         (yields && cluster.operation.id != self.operation)
             || self.nodes.iter().any(has_left)
-            || (matches!(self.task, Task::Chore(chore) if chore.is_change())
-                && at.is_paused(cluster))
+            || matches!(self.task, Task::Chore(chore) if at.holds(chore, cluster))
     }
 }
