@@ -217,7 +217,7 @@ groups:
         annotations: {summary: "A cluster has no recent backup. Run `provisioner fleet status {{ $labels.cluster }}`."}
       - alert: PlatformBackupOverdue
         expr: min(time() - gatehouse_broker_offsite_backup_timestamp_seconds - gatehouse_broker_offsite_backup_max_age_seconds) > 0
-        for: 1h
+        for: 5m
         labels: {severity: warning}
         annotations: {summary: "The platform has no recent backup on other storage. Run `provisioner platform status`."}
       - alert: BrokerReplicaBehind

@@ -308,7 +308,10 @@ impl Restic {
         let mut pipe = self.start_with(command, &["cat", "config", "--no-lock"])?;
         match output(&mut pipe) {
             Err(_) if pipe.exit_code()? == Some(NO_REPOSITORY) => Ok(false),
-            result => pipe.finish(result).map(|_| true),
+            result => pipe
+                .finish(result)
+                .map(|_| true)
+                .map_err(|it| anyhow::anyhow!(first_cause(&format!("{it:#}")))),
         }
         .with_context(|| format!("cannot open {}", self.repository.display()))
     }
@@ -425,6 +428,13 @@ fn output(pipe: &mut Pipe) -> Result<String> {
 pub(super) fn summary<T: DeserializeOwned>(output: &str) -> Result<T> {
     serde_json::from_str(output.lines().last().unwrap_or_default())
         .context("cannot parse restic's summary: use restic 0.17 or newer")
+}
+
+/// restic logs every retry, and then guesses at a missing repository.
+fn first_cause(log: &str) -> String {
+    let line = log.lines().find(|it| it.contains("retrying after"));
+    let cause = line.and_then(|it| Some(it.split_once("retrying after")?.1.split_once(": ")?.1));
+    cause.unwrap_or(log).to_owned()
 }
 
 #[cfg(test)]

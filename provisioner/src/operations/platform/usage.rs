@@ -102,7 +102,7 @@ pub(super) fn ensure_lost(site: &Site<'_>, view: &View<'_>, old: &Record) -> Res
     ensure!(
         open.is_empty(),
         "the backup's platform still responds at {}, and a restore would take its clusters: to test a backup, run `provisioner platform backup \
-         verify`. Otherwise switch those hosts off, or use `--abandon ADDRESS` if another machine has the address now",
+         rehearse`. Otherwise switch those hosts off, or use `--abandon ADDRESS` if another machine has the address now",
         Vec::from_iter(open.iter().map(ToString::to_string)).join(", ")
     );
     Ok(())

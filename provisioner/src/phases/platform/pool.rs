@@ -151,6 +151,9 @@ pub(super) fn ask_hosts(
             let reason = format!("--reason=after a restore, {finding}");
             broker::pool(site, broker, &["quarantine", &lease.host, &reason])?;
             "it is quarantined"
+        } else if !answers.contains_key(&lease.host) {
+            "its cluster stays unreachable unless it is running and admits SSH from this broker. If `firewall.ssh_from` keeps the broker \
+             out, interrupt this, and restore on a host with an address in that list, or with that of an old edge host"
         } else {
             "compare that cluster's hosts with its record before you resume the fleet"
         };
