@@ -28,6 +28,10 @@ pub(super) fn status(status: &PlatformStatus) -> String {
             it.clusters, it.need_attention
         )
     });
+    let is_up = status
+        .hosts
+        .iter()
+        .any(|it| it.name == status.broker && it.system.is_some());
     let details = Vec::from_iter(
         infrastructure(&status.infrastructure)
             .lines()
@@ -36,7 +40,10 @@ pub(super) fn status(status: &PlatformStatus) -> String {
     section(
         &mut text,
         "broker",
-        &format!("on {}{}", status.broker, fleet.unwrap_or_default()),
+        &match is_up {
+            true => format!("on {}{}", status.broker, fleet.unwrap_or_default()),
+            false => "none leads".to_owned(),
+        },
         &[details, of_operator(&status.broker_problems)].concat(),
     );
     text + &warnings(status)
@@ -53,13 +60,13 @@ pub(super) fn audit_log(entries: &[AuditEntry]) -> String {
             &time,
             &it.who,
             &it.from,
-            &it.action,
             it.result.as_deref().unwrap_or_default(),
+            &it.action,
         ]
         .map(printable)
     };
     table(
-        ["TIME", "WHO", "FROM", "ACTION", "RESULT"],
+        ["TIME", "WHO", "FROM", "RESULT", "ACTION"],
         entries.iter().map(row),
     )
 }

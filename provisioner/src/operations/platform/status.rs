@@ -140,10 +140,16 @@ fn inspect(
     reports
         .sort_by_key(|(name, it)| (it.store_connected, it.infrastructure.leader() == Some(name)));
     let fleet = reports.pop().map(|it| it.1);
-    let infrastructure = fleet
+    let mut infrastructure = fleet
         .as_ref()
         .map(|it| it.infrastructure.clone())
         .unwrap_or_default();
+    // The store lists a dead broker until its lease expires, and for as long as it has no quorum.
+    let is_connected = fleet.as_ref().is_some_and(|it| it.store_connected);
+    let is_reached = |name: &String| view.hosts.iter().any(|it| it.host.name == *name);
+    infrastructure
+        .brokers
+        .retain(|it| is_connected && is_reached(&it.name));
     let mut broker_problems: Vec<String> = match &fleet {
         Some(fleet) if fleet.store_connected => {
             fleet.problems.iter().map(|it| it.message.clone()).collect()

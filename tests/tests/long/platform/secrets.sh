@@ -82,7 +82,7 @@ expect 1 'decrypt' provisioner platform backup verify final.backup --identity ol
 
 expect 0 'platform rotate passwords token' provisioner platform audit
 cat output
-for entry in 'account admin .* via .* PUT /v2/service_instances/shop .*202' 'account admin .*login failed' \
-    'GET /v2/service_instances/shop/service_bindings/second ' '@.* fleet run shop certs' 'platform password admin'; do
+for entry in 'account admin .* via .* 202 .*PUT /v2/service_instances/shop' 'account admin .*login failed' \
+    'GET /v2/service_instances/shop/service_bindings/second$' '@.* fleet run shop certs' 'platform password admin'; do
     grep -q "$entry" output
 done

@@ -123,7 +123,15 @@ impl Review<'_> {
                 "applies to new leases, and not to the hosts of",
                 all(&|_| true),
             ),
-            _ if ["broker.", "router.", "acme."]
+            _ if field.starts_with("broker.tenants.") => {
+                let rest = field.trim_start_matches("broker.tenants.");
+                let is_own = |it: &Cluster| {
+                    rest.strip_prefix(&it.tenant)
+                        .is_some_and(|it| it.is_empty() || it.starts_with('.'))
+                };
+                ("applies at once to", all(&is_own))
+            }
+            _ if ["broker.", "router."]
                 .iter()
                 .any(|it| field.starts_with(it)) =>
             {
