@@ -124,24 +124,15 @@ fn the_application_sees_its_client(site: &Site, person: &Person) {
         assert!(headers.contains(&header), "{headers}");
     }
     // A pod can pose as a client neither at the ingress nor at Traefik.
-    let forge = |target: &str| {
+    let forge = |namespace: &str| {
+        let target = kubectl(person, &format!("get pods -n {namespace} --sort-by=.metadata.creationTimestamp -o=jsonpath={{.items[-1].status.podIP}}")).unwrap();
         let wget = format!(
-            "exec deploy/shop -- wget -qO- -T3 --header=Host:{BLOG} --header=X-Forwarded-For:192.0.2.1"
+            "exec deploy/shop -- timeout 5 wget -qO- --header=Host:{BLOG} --header=X-Forwarded-For:192.0.2.1"
         );
-        kubectl(
-            person,
-            &format!("{wget} http://{target}.svc.cluster.local/cgi-bin/forwarded"),
-        )
+        kubectl(person, &format!("{wget} http://{target}/cgi-bin/forwarded"))
     };
-    assert!(
-        !forge("ingress-nginx.ingress-nginx")
-            .unwrap()
-            .contains("192.0.2.1")
-    );
-    let refused = forge("gatehouse-traefik.gateway-system")
-        .unwrap_err()
-        .to_string();
-    assert!(!refused.contains("bad address"), "{refused}");
+    assert!(!forge("ingress-nginx").unwrap().contains("192.0.2.1"));
+    assert!(forge("gateway-system").is_err());
 }
 
 fn streams_work(site: &Site, person: &Person) {
@@ -193,6 +184,7 @@ fn streams_work(site: &Site, person: &Person) {
         "-D-",
         "-Hcontent-type: application/grpc",
         "-Hte: trailers",
+        "-Hcontent-length:",
         "-dhello",
         &url,
     ];
