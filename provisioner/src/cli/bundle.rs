@@ -171,7 +171,7 @@ fn download(args: &CreateArgs) -> anyhow::Result<bundle::Created> {
     for (name, value) in &lock.overrides {
         if args.versions.iter().all(|it| it.0 != *name) {
             output::complain(&format!(
-                "{} keeps --with {name}={value}; to undo that, add --with {name}=default\n",
+                "{} keeps --with {name}={value}; another --with replaces that\n",
                 path.display()
             ));
         }

@@ -67,7 +67,7 @@ declare_mapping! {
     pub struct S3 {
         /// The server, the bucket and an optional prefix.
         pub url: String = required(url()) => url,
-        /// An AWS credentials file with a `[default]` profile. No host gets it.
+        /// An AWS credentials file with a `[default]` profile. No cluster's host gets it.
         pub credentials: PathBuf = required(FilePath),
         /// PEM file of the CAs for the server's certificate. Default: the system's.
         pub ca: Option<PathBuf> = optional(FilePath),

@@ -220,7 +220,9 @@ pub(crate) fn check_switches(spec: &ClusterSpec) -> Result<(), String> {
 pub(crate) fn versions_in_use(spec: &ClusterSpec, stack: &Stack) -> BTreeMap<String, String> {
     let mut items = stack.items(spec);
     items.extend(enabled(spec, stack).flat_map(Addon::items));
+    // It runs on the operator's or the broker's machine.
+    items.insert("restic");
     let mut versions = stack.versions.clone();
-    versions.retain(|item, _| items.contains(item.as_str()) || item == "restic");
+    versions.retain(|item, _| items.contains(item.as_str()));
     versions
 }

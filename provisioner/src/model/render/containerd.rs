@@ -41,6 +41,10 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             .into(),
         ..empty("containerd")
     };
+    // The container of an interrupted check.
+    component
+        .leaves
+        .push(Trace::Processes("gatehouse-check".to_owned()));
     component.files.extend(pulls.files);
     component.files.extend(image_pulls::hosts_files(context));
     component

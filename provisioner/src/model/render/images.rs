@@ -129,8 +129,9 @@ pub fn repair(context: &Context<'_>, listed: &str) -> Option<(Component, String)
 /// The command that succeeds if the runtime starts a container. With `may_lack_image`, also before the first import.
 pub(crate) fn start_container(context: &Context<'_>, may_lack_image: bool) -> Vec<String> {
     const DOCKER: &str = r#""$1" version >/dev/null || exit; "$1" image inspect "$3" >/dev/null || exit "$4"
+exec 9>/run/docker/gatehouse-check.lock && flock 9 || exit
 "$1" rm --force gatehouse-check >/dev/null 2>&1
-"$1" run --detach --rm --network=none --name=gatehouse-check "$3" && "$1" rm --force gatehouse-check"#;
+"$1" run --detach --network=none --name=gatehouse-check "$3" && "$1" rm --force gatehouse-check"#;
     let (script, client) = match context.stack.runtime {
         Runtime::Containerd => (include_str!("start_container.sh"), "ctr"),
         Runtime::Docker => (DOCKER, "docker"),
