@@ -56,6 +56,13 @@ fn a_tenant_reaches_nothing_of_another_one() {
     let acme = tenant(&site, "acme-7", "m1");
     let globex = tenant(&site, "globex", "m2");
 
+    // It keeps NetworkPolicies in force without the sysctl.
+    let bridge = site
+        .host("m1")
+        .succeed(&["ip", "-details", "link", "show", "cni0"])
+        .unwrap();
+    assert!(bridge.contains("nf_call_ip6tables 1"), "{bridge}");
+
     let space = |host: &str| site.host(host).host().namespace.clone();
     let router = &site.fleet.routers[0].host.namespace;
     for (host, other) in [("m1", "m2"), ("m2", "m1")] {

@@ -126,7 +126,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             text(TEMPLATE, template()),
             File {
                 mode: 0o755,
-                ..text(SCRIPT, script(is_encrypted))
+                ..text(SCRIPT, script(is_encrypted, context.role.is_worker()))
             },
             File {
                 mode: 0o755,
@@ -240,7 +240,7 @@ fn template() -> String {
 ///
 /// A host may get another subnet: after a restore, with another address, or after a day without flannel. The bridge keeps
 /// the old one, and CNI's plugin then refuses every new pod.
-fn script(is_encrypted: bool) -> String {
+fn script(is_encrypted: bool, has_pods: bool) -> String {
     // flannel derives its MTU from the uplink, and does not know of the tunnel.
     let lower_mtu = match is_encrypted {
         true => format!(
@@ -248,6 +248,13 @@ fn script(is_encrypted: bool) -> String {
             wireguard::OVERHEAD_BYTES
         ),
         false => String::new(),
+    };
+    // With its own switches, the bridge enforces NetworkPolicies even if somebody resets the sysctls.
+    let create_bridge = match has_pods {
+        true => {
+            "ip link add cni0 type bridge 2>/dev/null || :\nip link set cni0 type bridge nf_call_iptables 1 nf_call_ip6tables 1\n"
+        }
+        false => "",
     };
     format!(
         "#!/bin/sh\n\
@@ -261,11 +268,13 @@ fn script(is_encrypted: bool) -> String {
          network=${{FLANNEL_SUBNET%.*}}.0/24\n\
          sed -e \"s|@SUBNET@|$network|\" -e \"s|\\\"@MTU@\\\"|$FLANNEL_MTU|\" {TEMPLATE} >{CNI}.new\n\
          if cmp -s {CNI}.new {CNI}; then rm {CNI}.new; else mv {CNI}.new {CNI}; fi\n\
-         bridge=$(ip -4 -o address show dev cni0 2>/dev/null) || exit 0\n\
-         case \"$bridge \" in *\" $FLANNEL_SUBNET \"*) exit 0 ;; esac\n\
+         bridge=$(ip -4 -o address show dev cni0 2>/dev/null) || :\n\
+         case \"$bridge \" in ' ' | *\" $FLANNEL_SUBNET \"*) ;; *)\n\
          echo \"the subnet is new: $FLANNEL_SUBNET; kubelet starts this host's pods anew\"\n\
          ip link delete cni0\n\
-         grep -ls kubepods /proc/[0-9]*/cgroup | cut -d / -f 3 | xargs -r kill -KILL || :\n"
+         grep -ls kubepods /proc/[0-9]*/cgroup | cut -d / -f 3 | xargs -r kill -KILL || :\n\
+         esac\n\
+         {create_bridge}"
     )
 }
 
