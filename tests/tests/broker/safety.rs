@@ -130,7 +130,11 @@ fn a_pause_can_let_settings_pass_and_nothing_else() {
     prints(&broker, "reconfigure --wait", true, "is done");
     prints(&broker, "pause --allow-reconfigure", true, "paused for all");
     let applies = broker.world.state().count(Verb::Apply, &name);
-    edit_plans(&broker, "192.0.2.200", "192.0.2.201");
+    edit_plans(
+        &broker,
+        r#""192.0.2.200""#,
+        r#""192.0.2.200", "192.0.2.201""#,
+    );
     broker.restart();
     prints(&broker, "reconfigure --wait", true, "is done");
     assert!(broker.world.state().count(Verb::Apply, &name) > applies);
