@@ -12,6 +12,7 @@ pub mod call;
 pub mod component;
 pub mod edge;
 pub mod isolation;
+mod kube_api;
 pub mod sha256;
 
 pub mod layout;

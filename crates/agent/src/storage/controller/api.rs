@@ -1,27 +1,21 @@
 //! The controller's requests to the Kubernetes API.
 
-use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, Result};
-use futures_util::StreamExt as _;
+use anyhow::Result;
 use kube::Client;
-use kube::api::{
-    DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams,
-};
+use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, WatchParams};
 use kube::core::Request;
 use serde_json::{Map, Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::host::call::kubernetes::client;
+use crate::kube_api::{SETTLE, allowing, changed, send, text};
 use crate::storage::volume::{self, FINALIZER, KUBECONFIG, NODE, PROVISIONER, Volume};
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 const CLAIMS: &str = "/api/v1/persistentvolumeclaims";
 const NODES: &str = "/api/v1/nodes";
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// The shortest time between rounds, so that a burst of changes shares one.
-const SETTLE: Duration = Duration::from_millis(200);
 /// Smaller changes of the free space are not published.
 const ROOM_STEP: u64 = 64 << 20;
 
@@ -88,19 +82,11 @@ impl Api {
 
     /// Returns when a claim or one of this worker's volumes has changed since the list, or after `limit`.
     pub(super) async fn wait_for_change(&self, since: &Objects, limit: Duration) {
-        let watch = async |path, parameters: WatchParams, version| {
-            let request = Request::new(path)
-                .watch(&parameters.disable_bookmarks(), version)
-                .ok()?;
-            let events = self.client.request_events::<Value>(request).await.ok()?;
-            let event = pin!(events).next().await?.ok()?;
-            (!matches!(event, WatchEvent::Error(_))).then_some(())
-        };
         let earliest = sleep(SETTLE);
         // A watch that fails leaves the timer.
         tokio::select! {
-            Some(()) = watch(CLAIMS, WatchParams::default(), &since.versions[0]) => {}
-            Some(()) = watch(VOLUMES, WatchParams::default().labels(&self.selector()), &since.versions[1]) => {}
+            Some(()) = changed(&self.client, CLAIMS, WatchParams::default(), &since.versions[0]) => {}
+            Some(()) = changed(&self.client, VOLUMES, WatchParams::default().labels(&self.selector()), &since.versions[1]) => {}
             () = sleep(limit) => {}
         }
         earliest.await;
@@ -241,35 +227,4 @@ impl Api {
         .await
         .map(drop)
     }
-}
-
-async fn send(client: &Client, request: hyper::Request<Vec<u8>>) -> Result<Value> {
-    match timeout(TIMEOUT, client.request(request))
-        .await
-        .context("the API does not respond")?
-    {
-        Err(kube::Error::Api(status)) => Err(Rejected(status.code, status.message).into()),
-        result => Ok(result?),
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("{1}")]
-struct Rejected(u16, String);
-
-fn allowing(status: u16, result: Result<()>) -> Result<()> {
-    match result {
-        Err(error)
-            if error
-                .downcast_ref::<Rejected>()
-                .is_some_and(|it| it.0 == status) =>
-        {
-            Ok(())
-        }
-        result => result,
-    }
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::api::{Objects, text};
+use super::api::Objects;
+use crate::kube_api::text;
 use crate::storage::volume::{self, BACKUP, HELD, Image, Inventory, LABEL_PREFIX, Volume};
 
 /// The scheduler's choice for a claim.
