@@ -83,6 +83,27 @@ impl Restic {
         })
     }
 
+    /// A backup's repository, without its cluster file.
+    pub(crate) fn local(
+        backup: &VolumeBackup,
+        bundle: &Bundle,
+        cancel: &CancelToken,
+    ) -> Result<Self> {
+        if let Some(url) = &backup.catalog.s3 {
+            anyhow::bail!(
+                "the volumes are in {url}: use --file with a cluster file that has `volume_backups.s3`"
+            );
+        }
+        let repository = path::absolute(backup.directory.join(&backup.catalog.repository))?;
+        Self::at(
+            repository,
+            None,
+            backup.password.clone(),
+            Some(bundle),
+            cancel,
+        )
+    }
+
     /// A repository that is not a cluster's: a directory, or a path in a bucket.
     pub(super) fn at(
         repository: PathBuf,

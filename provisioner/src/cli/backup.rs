@@ -104,8 +104,14 @@ pub(super) fn run(args: &BackupArgs, scope: Scope<'_>) -> Result<u8> {
     match &args.command {
         BackupCommand::Create(args) => create(args, scope),
         BackupCommand::Verify(args) => {
-            let spec = args.cluster.spec.read(scope)?.0;
-            let bundle = args.cluster.bundle.clone().or(spec.bundle.clone());
+            let ClusterArgs { spec, bundle } = &args.cluster;
+            // After a disaster, the backup and the bundle may be all that is left.
+            let has_spec = bundle.is_none() || scope.ordered().is_some() || spec.file.exists();
+            let spec = has_spec
+                .then(|| spec.read(scope))
+                .transpose()?
+                .map(|it| it.0);
+            let bundle = bundle.clone().or_else(|| spec.as_ref()?.bundle.clone());
             let bundle =
                 bundle.context("verification needs the etcd from a bundle: use --bundle")?;
             if let Err(error) = sandbox::check() {
@@ -119,7 +125,9 @@ pub(super) fn run(args: &BackupArgs, scope: Scope<'_>) -> Result<u8> {
                 args.volume_directory.as_deref(),
             )?;
             let volumes = volumes
-                .map(|it| backup::verify_volumes(&it, &spec, &bundle, &CancelToken::default()))
+                .map(|it| {
+                    backup::verify_volumes(&it, spec.as_ref(), &bundle, &CancelToken::default())
+                })
                 .transpose()?;
             let (described, count) = (told(&manifest), secrets.readable);
             output::print(&format!(

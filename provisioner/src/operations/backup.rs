@@ -281,7 +281,7 @@ pub fn restore_points(directory: &Path) -> Result<Vec<RestorePoint>, Error> {
 /// If any is missing or damaged.
 pub fn verify_volumes(
     backup: &VolumeBackup,
-    spec: &ClusterSpec,
+    spec: Option<&ClusterSpec>,
     bundle: &Bundle,
     cancel: &CancelToken,
 ) -> Result<Vec<String>, Error> {
@@ -289,7 +289,10 @@ pub fn verify_volumes(
     if backup.catalog.volumes.is_empty() {
         return Ok(lines);
     }
-    let restic = Restic::new(backup, spec, Some(bundle), cancel)?;
+    let restic = match spec {
+        Some(spec) => Restic::new(backup, spec, Some(bundle), cancel)?,
+        None => Restic::local(backup, bundle, cancel)?,
+    };
     restic.require(&backup.catalog.volumes)?;
     for entry in &backup.catalog.volumes {
         let what = format!("the volume of {} as of {}", entry.source.claim, entry.taken);

@@ -168,7 +168,7 @@ impl Unpacked<'_> {
             .map(backup::with_newest_points)
             .transpose()?;
         let volumes = volumes
-            .map(|it| backup::verify_volumes(&it, &spec, &bundle, self.cancel))
+            .map(|it| backup::verify_volumes(&it, Some(&spec), &bundle, self.cancel))
             .transpose()?;
         let count = volumes.unwrap_or_default().len();
         Ok(format!(

@@ -50,7 +50,7 @@ impl Recovery<'_> {
             Some(backup) if is_quick => {
                 Restic::new(backup, spec, Some(bundle), cancel)?.require(&backup.catalog.volumes)
             }
-            Some(backup) => Ok(verify_volumes(backup, spec, bundle, cancel).map(drop)?),
+            Some(backup) => Ok(verify_volumes(backup, Some(spec), bundle, cancel).map(drop)?),
             None => Ok(()),
         }
     }
