@@ -15,7 +15,7 @@ use super::request::{Body, Call, check_id};
 use super::response::{accepted, polled, state};
 use crate::api::catalog;
 use crate::decisions::orders::{Change, Order};
-use crate::decisions::volumes;
+use crate::decisions::{health, volumes};
 use crate::fleet::notices;
 use crate::model::clock;
 use crate::model::parameters::{Parameters, invalid};
@@ -103,12 +103,8 @@ pub(super) async fn fetch(
     State(broker): State<Arc<Broker>>,
     call: Call,
 ) -> Result<Json<Value>, Rejection> {
-    let cluster = instances::live(
-        &mut broker.transaction(),
-        &call.account.name,
-        &call.instance_id,
-    )
-    .await?;
+    let mut transaction = broker.transaction();
+    let cluster = instances::live(&mut transaction, &call.account.name, &call.instance_id).await?;
     let cluster = cluster.ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?;
     if cluster.phase != Phase::Running {
         return Err(Rejection::NotFound(
@@ -117,6 +113,11 @@ pub(super) async fn fetch(
     }
     if cluster.operation.is_doing(OperationKind::Update) {
         return Err(Rejection::Busy);
+    }
+    if let Some(due) = health::check_for_reader(&cluster, clock::now()) {
+        transaction.put_cluster(Some(&cluster), &due);
+        // If this fails, the next request or the regular check does it.
+        let _ = transaction.commit().await;
     }
     Ok(Json(json!({
         "service_id": broker.plans.service.id,

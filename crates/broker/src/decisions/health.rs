@@ -18,6 +18,8 @@ use crate::model::situation::Situation;
 
 /// The longest interval between checks of an unhealthy cluster.
 const UNHEALTHY_EVERY: Duration = Duration::from_secs(60);
+/// The age from which reading an instance starts a check.
+const FRESH_FOR: Duration = Duration::from_secs(30);
 /// However short the interval, a check may take this long.
 const SHORTEST_VALIDITY: Duration = Duration::from_secs(20);
 const MAX_LOSSES: usize = 10;
@@ -206,6 +208,15 @@ fn record_loss(cluster: &mut Cluster, node: &str, claims: &[String], now: Millis
     }
 }
 
+/// The cluster with its next check due now, if its tenant is reading old notices. Polling costs at most one check in [`FRESH_FOR`].
+pub(crate) fn check_for_reader(cluster: &Cluster, now: Millis) -> Option<Cluster> {
+    let is_old = now >= after(cluster.health.as_ref()?.checked, FRESH_FOR);
+    (is_old && cluster.check_at > now).then(|| Cluster {
+        check_at: now,
+        ..cluster.clone()
+    })
+}
+
 /// Whether the last check is too old to say anything, or is from another clock.
 pub(crate) fn is_overdue(cluster: &Cluster, at: &Situation<'_>) -> bool {
     let first_due = cluster.check_at.max(cluster.operation.started);
@@ -241,5 +252,16 @@ mod tests {
         assert_eq!(check(3, None), None);
         assert_eq!(check(4, Some(&["worker-4"])), Some(4));
         assert_eq!(check(5, Some(&[])), None);
+    }
+
+    #[test]
+    fn a_reader_starts_one_check_when_the_last_is_half_a_minute_old() {
+        let mut cluster = fixtures::running();
+        record(&mut cluster, &Report::default(), &fixtures::at(1_000));
+        cluster.check_at = 301_000;
+        assert_eq!(check_for_reader(&cluster, 30_999), None);
+        let due = check_for_reader(&cluster, 31_000).unwrap();
+        assert_eq!(due.check_at, 31_000);
+        assert_eq!(check_for_reader(&due, 32_000), None);
     }
 }
