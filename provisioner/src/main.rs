@@ -11,7 +11,8 @@ linking::capabilities!(
     EgressProxy,
     Generation,
     Unbind,
-    Replication
+    Replication,
+    IngressGuard
 );
 
 fn main() -> ExitCode {

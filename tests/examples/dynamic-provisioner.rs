@@ -7,7 +7,8 @@ linking::capabilities!(
     EgressProxy,
     Generation,
     Unbind,
-    Replication
+    Replication,
+    IngressGuard
 );
 
 fn main() -> std::process::ExitCode {

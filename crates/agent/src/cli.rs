@@ -11,6 +11,7 @@ use crate::balance::{self, BalanceArgs};
 use crate::binary;
 use crate::egress;
 use crate::host;
+use crate::ingress_guard;
 use crate::oidc;
 use crate::storage::controller::{self, ControllerArgs};
 use crate::storage::{jobs, stream};
@@ -45,6 +46,9 @@ pub enum Command {
     /// Filter the outgoing connections of this master's API server
     #[command(hide = true)]
     EgressProxy,
+    /// Close Ingresses that would bypass another one's password or allow list
+    #[command(hide = true)]
+    IngressGuard,
     /// Fetch the OIDC provider's keys for this master's API server
     #[command(hide = true)]
     OidcRelay {
@@ -87,6 +91,7 @@ impl Command {
                 ("storage-controller", with_logging(|| controller::run(args)))
             }
             Self::EgressProxy => ("egress-proxy", with_logging(egress::run)),
+            Self::IngressGuard => ("ingress-guard", with_logging(ingress_guard::run)),
             Self::OidcRelay { check: true } => ("oidc-relay", oidc::check()),
             Self::OidcRelay { check: false } => ("oidc-relay", with_logging(oidc::run)),
             Self::Storage { job } => ("storage", jobs::run(job)),

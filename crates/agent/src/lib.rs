@@ -27,6 +27,7 @@ pub mod host;
 
 mod balance;
 pub mod egress;
+pub mod ingress_guard;
 pub mod oidc;
 pub mod storage;
 mod wireguard;

@@ -30,6 +30,8 @@ pub enum Capability {
     Unbind,
     /// Brokers replicate their backups, the pool keeps its leases in etcd, and the provisioner takes off-site backups.
     Replication,
+    /// The agent closes Ingresses that would bypass a protection.
+    IngressGuard,
 }
 
 impl Capability {
@@ -48,6 +50,7 @@ impl Capability {
             Self::Generation => "generation",
             Self::Unbind => "unbind",
             Self::Replication => "replication",
+            Self::IngressGuard => "ingress-guard",
         }
     }
 }

@@ -14,6 +14,7 @@ pub mod flannel;
 mod image_pulls;
 pub mod images;
 pub(crate) mod ingress_certificate;
+mod ingress_guard;
 mod kube_proxy;
 mod kubeconfig;
 mod kubelet;
@@ -180,6 +181,7 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "admin" => admin::component(),
         "kube-controller-manager" => controller_manager::component(context),
         "kube-scheduler" => scheduler::component(context),
+        "ingress-guard" => ingress_guard::component(context),
         "backup" => backup::component(context),
         "masters" => masters::api_servers(context),
         "masters-etcd" => masters::etcd(context),

@@ -52,6 +52,8 @@ pub struct Stack {
     pub supports_volume_snapshots: bool,
     /// Whether the bundle's agent has the proxy for an API server's outgoing connections.
     pub supports_egress_proxy: bool,
+    /// Whether it has the loop that closes Ingresses.
+    pub supports_ingress_guard: bool,
     /// The entries of `domains` whose ownership is proven.
     pub domains: Vec<String>,
 }
@@ -84,6 +86,7 @@ impl Stack {
             supports_edge_role: true,
             supports_volume_snapshots: true,
             supports_egress_proxy: true,
+            supports_ingress_guard: true,
             network_policy: spec.networks.policies == Some(true),
             domains: Vec::new(),
         };
@@ -107,6 +110,13 @@ impl Stack {
             .filter(|part| part.name != "storage" || self.has_storage())
             .filter(|part| part.name != "network-policy" || self.network_policy)
             .filter(|part| part.name != "egress-proxy" || self.filters_egress(spec))
+            .filter(|part| part.name != "ingress-guard" || self.guards_ingresses())
+    }
+
+    /// Whether the masters close Ingresses that would bypass a protection. ingress-nginx merges them instead.
+    #[must_use]
+    pub fn guards_ingresses(&self) -> bool {
+        self.supports_ingress_guard && self.ingress.contains(&IngressController::F5)
     }
 
     /// Whether the API servers connect through the egress proxy. On a single host the tenant is root anyway.

@@ -17,6 +17,18 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
                 Action::Stop(agent::oidc::UNIT),
             ));
         }
+        let guard = agent::ingress_guard::UNIT;
+        if !view.stack.guards_ingresses() && seen.facts.runs_own(guard) {
+            let (host, what) = (&seen.host.name, "stop the ingress guard");
+            let reason = "it is for F5's ingress controller";
+            plan.steps.push(Step::new(
+                phase.name,
+                host,
+                what,
+                reason,
+                Action::Stop(guard),
+            ));
+        }
         if view.spec.backup.is_none() && seen.facts.runs_own(TIMER) {
             let (host, what) = (&seen.host.name, "disable scheduled backups");
             let reason = "the cluster file has no `backup` section; existing backups are kept";

@@ -29,7 +29,7 @@ const BEFORE_ADD_ONS: &[Phase] = &[
     Phase { name: "authorities", about: "distribute the CAs and keys to the masters", parts: &[], plan: authorities::plan },
     Phase { name: "etcd", about: "add and update members, one at a time", parts: &["etcd"], plan: etcd::plan },
     Phase { name: "network", about: "set up the pod network with flannel", parts: &["masters-etcd", "flannel"], plan: network::plan },
-    Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["egress-proxy", "oidc-relay", "kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
+    Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["egress-proxy", "oidc-relay", "kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "ingress-guard", "backup"], plan: control_plane::plan },
     Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "ingress-certificate", "network-policy", "kubelet", "kube-proxy", "storage"], plan: workers::plan },
     Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &["gateway"], plan: addons::plan },
 ];

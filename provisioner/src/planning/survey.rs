@@ -159,6 +159,8 @@ impl Wanted {
         stack.supports_volume_snapshots =
             !bundle.binary_lacks(stack.agent(), Capability::VolumeSnapshots);
         stack.supports_egress_proxy = !bundle.binary_lacks(stack.agent(), Capability::EgressProxy);
+        stack.supports_ingress_guard =
+            !bundle.binary_lacks(stack.agent(), Capability::IngressGuard);
         if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), Capability::Oidc) {
             bail!(
                 "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",

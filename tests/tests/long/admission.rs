@@ -200,6 +200,7 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
     checks.run(|| warnings_depend_on_other_objects(&person));
     checks.run(|| a_policy_for_the_usual_api_port_gets_a_warning(&person));
     checks.run(|| a_protected_ingress_can_be_renamed_but_not_displaced(&person));
+    checks.run(|| an_ingress_that_wins_a_race_is_closed(&site, &person));
     checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
     checks.run(|| protections_apply_beside_a_bad_ingress(&site, &person));
     checks.run(|| status_names_an_older_ingress(&site, &person));
@@ -285,6 +286,36 @@ fn a_protected_ingress_can_be_renamed_but_not_displaced(person: &Person) {
     .unwrap_err();
     assert!(refusal.to_string().contains("allow list"), "{refusal}");
     kubectl(person, "delete ingress old").unwrap();
+}
+
+/// Without its policy, admission is as blind as it is to two Ingresses that arrive at once.
+fn an_ingress_that_wins_a_race_is_closed(site: &Site, person: &Person) {
+    kubectl(
+        person,
+        "delete validatingadmissionpolicybinding gatehouse-ingress-protection",
+    )
+    .unwrap();
+    let console = format!(
+        "create ingress console --rule={SHOP}/admin=shop:80 --annotation={N}/allowlist-source-range=192.0.2.1"
+    );
+    wait::until_ok("a second Ingress", || kubectl(person, &console)).unwrap();
+    let answers = |status| {
+        person
+            .curl(&[&format!("https://{SHOP}/")])
+            .unwrap()
+            .ends_with(status)
+    };
+    wait::until_true("a closed host", || answers(" 403")).unwrap();
+    let events = kubectl(person, "events --for=ingress/web").unwrap();
+    assert!(
+        events.contains("allow list of the Ingress console"),
+        "{events}"
+    );
+    let status = provision(site, "status", 1);
+    assert!(status.contains("Ingress default/web is closed"), "{status}");
+    site.apply().unwrap();
+    kubectl(person, "delete ingress console").unwrap();
+    wait::until_true("an open host", || answers(" 200")).unwrap();
 }
 
 fn protections_apply_beside_a_bad_ingress(site: &Site, person: &Person) {

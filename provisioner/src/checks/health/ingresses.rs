@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent::ingress_guard::CLOSED;
 use anyhow::Result;
 use config::cluster::IngressController;
 use daemon::timestamp::{from_unix_seconds, rfc3339};
@@ -42,6 +43,7 @@ pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result
     }
     Ok([
         exposed(&ingresses, &protections),
+        closed(&ingresses),
         if view.stack.ingress.first() == Some(&IngressController::F5) {
             colliding(&ingresses)
         } else {
@@ -83,6 +85,17 @@ fn colliding(ingresses: &[Ingress]) -> Vec<String> {
             ))
         })
         .collect()
+}
+
+fn closed(ingresses: &[Ingress]) -> Vec<String> {
+    let problem = |Ingress { metadata, .. }: &Ingress| {
+        let reason = untrusted::line(metadata.annotations.get(CLOSED)?);
+        Some(format!(
+            "Ingress {} is closed: {reason}",
+            metadata.full_name()
+        ))
+    };
+    ingresses.iter().filter_map(problem).collect()
 }
 
 /// Admission refuses these, but they may predate it.

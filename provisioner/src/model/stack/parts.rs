@@ -73,7 +73,7 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 22] = [
+pub const TABLE: [Part; 23] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
@@ -98,6 +98,7 @@ pub const TABLE: [Part; 22] = [
         ports: &[ports::SCHEDULER],
         ..part("kube-scheduler", Hosts::Masters, &["kube-scheduler"])
     },
+    part("ingress-guard", Hosts::Masters, &[agent::binary::NAME]),
     part("backup", Hosts::Masters, &["provisioner"]),
     part("masters", Hosts::WorkersAlone, &[agent::binary::NAME]),
     part("masters-etcd", Hosts::WorkersAlone, &[agent::binary::NAME]),

@@ -8,6 +8,8 @@ use serde_json::Value;
 
 use crate::configuration::Cluster;
 
+const CLOSED: &str = "gatehouse/closed";
+
 fn get<'a>(ingress: &'a Value, name: &str) -> Option<&'a str> {
     ingress["metadata"]["annotations"][name].as_str()
 }
@@ -15,6 +17,9 @@ fn get<'a>(ingress: &'a Value, name: &str) -> Option<&'a str> {
 /// The directives for each of its locations.
 pub(crate) fn directives(ingress: &Value, template: &str, cluster: &Cluster) -> String {
     let mut text = String::new();
+    if get(ingress, CLOSED).is_some_and(|it| !it.is_empty()) && template.contains(CLOSED) {
+        text += "deny all; ";
+    }
     for (list, directive, end) in [
         ("denylist", "deny", ""),
         ("allowlist", "allow", "deny all; "),

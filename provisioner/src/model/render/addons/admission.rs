@@ -44,7 +44,7 @@ fn manifest(input: &Input<'_>) -> Manifest {
         controller.map(|it| ingresses::refusals(spec, stack, it)),
     );
     refusals[0]["spec"]["matchConditions"] =
-        json!([{"name": "changed", "expression": ingresses::IS_CHANGED}]);
+        json!([{"name": "changed", "expression": ingresses::is_changed()}]);
     let is_f5 = controller == Some(IngressController::F5);
     let exposures = of_ingresses(
         "ingress-protection",

@@ -8,6 +8,7 @@ mod forwarded;
 mod ingress_nginx;
 mod mutual_tls;
 
+pub use agent::ingress_guard::CLASS;
 use agent::sha256;
 use config::cluster::{ClusterSpec, IngressController};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
@@ -38,8 +39,6 @@ pub const SYSCTLS: [(&str, &str); 4] = [
     ("net.ipv4.tcp_keepalive_intvl", "1"),
     ("net.ipv4.tcp_keepalive_probes", "3"),
 ];
-/// The class of Ingress objects that the controllers serve.
-pub const CLASS: &str = "nginx";
 const NAMESPACE: Option<&str> = Some(NAME);
 
 /// The router's default `limits.head_bytes`, in NGINX's notation.

@@ -1,21 +1,28 @@
 //! The checks of Ingresses, in CEL. JSON strings and lists are valid CEL literals.
 
+use agent::ingress_guard::{self, DENY_LIST, OFF, PROTECTIONS};
 use config::cluster::{ClusterSpec, Gateway, IngressController};
 use serde_json::{Value, json};
 
 use super::{WITH_CIDR, check};
 use crate::model::render::ingress::annotations::{
-    COMMUNITY, EQUIVALENTS, F5, F5_NAMES, F5_VALUES, OFF, SOURCE_RANGES, protections,
+    COMMUNITY, EQUIVALENTS, F5, F5_NAMES, F5_VALUES, SOURCE_RANGES, protections,
 };
 use crate::model::render::ingress::{CLASS, HEAD_SIZE, serves_grpc};
 use crate::model::render::registrar::apps_pattern;
 use crate::model::stack::{self, Stack};
 
-/// An Ingress from before these checks can still lose its finalizers.
-pub(super) const IS_CHANGED: &str = "oldObject == null || object.spec != oldObject.spec || object.metadata.?annotations != oldObject.metadata.?annotations";
 const MERGEABLE: &str = "'nginx.org/mergeable-ingress-type'";
 /// Comparing more items with each other would exceed CEL's cost limit.
 const MAX_COMPARED: usize = 100;
+
+/// When the refusals apply. An Ingress from before them can still lose its finalizers, and be closed.
+pub(super) fn is_changed() -> String {
+    format!(
+        "request.userInfo.username != '{}' && (oldObject == null || object.spec != oldObject.spec || object.metadata.?annotations != oldObject.metadata.?annotations)",
+        ingress_guard::USER
+    )
+}
 
 /// `annotations` and `rules` are empty for an Ingress of another class.
 pub(super) fn variables() -> Value {
@@ -279,17 +286,13 @@ fn contested_hosts() -> String {
 
 /// Refuses a change after which the older of two Ingresses would serve a host without the other's password or allow list.
 pub(super) fn lost_protection() -> Value {
-    let mut names = Vec::from(SOURCE_RANGES.map(|it| format!("{COMMUNITY}{it}")));
-    names.push(format!("{F5}basic-auth-secret"));
     let is_lost = |loser: &str| {
         let value = |of: &str| format!("{of}.metadata.?annotations[?k].orValue('')");
+        let (lost, own, other) = (value(loser), value("object"), value("params"));
         format!(
-            "{}.exists(k, !({} in {}) && {} != {})",
-            json!(names),
-            value(loser),
+            "{}.exists(k, (!({lost} in {}) || k == '{DENY_LIST}' && {lost} != '') && {own} != {other})",
+            json!(PROTECTIONS),
             json!(OFF),
-            value("object"),
-            value("params")
         )
     };
     // The controller breaks a tie by UID, so either may lose.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent::ingress_guard::OFF;
 use config::cluster::{ClusterSpec, IngressController};
 
 /// The prefix of ingress-nginx, which most charts use.
@@ -15,8 +16,6 @@ pub(crate) const SOURCE_RANGES: [&str; 3] = [
     "whitelist-source-range",
     "denylist-source-range",
 ];
-/// An annotation with one of these values protects nothing.
-pub(crate) const OFF: [&str; 5] = ["", "0", "false", "off", "0.0.0.0/0,::/0"];
 
 /// Annotations of ingress-nginx, and the names that F5's controller has for them.
 pub(crate) const EQUIVALENTS: [(&str, &str); 14] = [

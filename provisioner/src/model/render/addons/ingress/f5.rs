@@ -3,6 +3,7 @@
 
 pub mod template;
 
+use agent::ingress_guard;
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
@@ -10,7 +11,9 @@ use super::{
     CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, fallback, field,
     forwarded, mutual_tls, objects,
 };
-use crate::model::render::manifest::{CONFIG_MAP, Manifest, object, rule};
+use crate::model::render::manifest::{
+    CLUSTER_ROLE, CLUSTER_ROLE_BINDING, CONFIG_MAP, Manifest, object, rule,
+};
 use crate::model::render::registrar::api_name;
 use crate::model::stack::{self, Stack};
 
@@ -30,6 +33,9 @@ const READY: u16 = 8081;
 pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
     let roles = [everywhere(), at_home()];
     let mut objects = objects(NAME, roles, config(spec, stack), Some(class(CONTROLLER)));
+    if stack.supports_ingress_guard {
+        objects.extend(guard_rights());
+    }
     // Filled in when it is applied: extracting the template from the image is too slow for every plan.
     let empty = json!({"data": {template::FILE: ""}});
     objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
@@ -146,6 +152,27 @@ fn everywhere() -> Vec<Value> {
         rule(networking, &["ingresses", "ingressclasses"], &read),
         rule(networking, &["ingresses/status"], &["update"]),
         rule("", &["events"], &["create", "patch", "list"]),
+    ]
+}
+
+fn guard_rights() -> [Value; 2] {
+    const RBAC: &str = "rbac.authorization.k8s.io";
+    let name = ingress_guard::USER;
+    let rules = [
+        rule(
+            "networking.k8s.io",
+            &["ingresses"],
+            &["list", "watch", "patch"],
+        ),
+        rule("", &["events"], &["create"]),
+    ];
+    let binding = json!({
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name},
+        "subjects": [{"apiGroup": RBAC, "kind": "User", "name": name}],
+    });
+    [
+        object(CLUSTER_ROLE, None, name, json!({"rules": rules})),
+        object(CLUSTER_ROLE_BINDING, None, name, binding),
     ]
 }
 
