@@ -1,11 +1,13 @@
 # shellcheck shell=sh disable=SC2154 # cache and the functions are those of ./x
-# The releases of Kubernetes, CoreDNS and restic that the tests' clusters run, from conda-forge. Read by ./x. tests/src/cluster/parts.rs finds them.
+# The releases of Kubernetes, CoreDNS, runc and restic that the tests' clusters run, from conda-forge. Read by ./x. tests/src/cluster/parts.rs finds them.
 set -eu
 
 # fetch_kubernetes NEED
 fetch_kubernetes() {
     conda_forge "$cache/coredns-1.8.4" 1 bin \
         linux-64/coredns-1.8.4-ha8f183a_0.tar.bz2:c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e || return
+    conda_forge "$cache/runc-1.4.1" 1 bin \
+        linux-64/runc-1.4.1-hc050d84_0.conda:6966bf948a415cb97c4858720245dfe7083d9ecbd3a5260671bb65f92c891250 || return
     conda_forge "$cache/restic-0.18.1" 1 bin \
         linux-64/restic-0.18.1-ha8f183a_0.conda:1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c || return
     case $1 in

@@ -47,8 +47,8 @@ packages_for() {
             edge) echo "$NEEDS_EDGE faketime:faketime" ;;
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
-            hosts | libvirt) echo "$NEEDS_HOSTS" ;;
-            qemu) echo "$NEEDS_QEMU" ;;
+            hosts | libvirt) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
+            qemu) echo "$NEEDS_QEMU $NEEDS_CONDA" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
             benches) echo "$NEEDS_BENCHES" ;;
             *-release) echo git:git ;;

@@ -46,6 +46,10 @@ make_host_root() {
         tail -n 20 "$hosts/debootstrap.log"
         return 1
     }
+    # Upstream's runc is static. conda-forge's build needs a newer libseccomp than Debian 12 has.
+    conda_forge "$hosts/libseccomp-2.6.0" 1 'lib/libseccomp.so.2*' \
+        linux-64/libseccomp-2.6.0-hb03c661_0.conda:5702c323cc6e1b9327f4f2aad32269301a4189944cdc847ee3ac9d6f96694d24 || return
+    cp -P "$hosts"/libseccomp-2.6.0/* "$new/usr/lib/x86_64-linux-gnu" && ldconfig -r "$new" || return
     # What makes a host that host is its own: keys, machine-id, name. An empty machine-id is filled in at its first boot.
     rm -f "$new"/etc/ssh/ssh_host_* "$new/var/lib/dbus/machine-id" "$new/etc/hostname" "$new/etc/resolv.conf" || return
     : >"$new/etc/machine-id" && : >"$new/etc/resolv.conf" && : >"$new/etc/fstab" || return

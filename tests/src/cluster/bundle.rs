@@ -302,6 +302,11 @@ impl Sources {
             let file = parts.file(release, path)?;
             programs.insert(format!("{component}/{version}/{item}"), file);
         }
+        if of_today {
+            programs.retain(|path, _| !path.starts_with("runc/"));
+            let file = parts::downloaded(&format!("runc-{}/runc", parts::RUNC))?;
+            programs.insert(format!("runc/{}/runc", parts::RUNC), file);
+        }
         let version = parts.version(etcd, "etcd-server")?;
         for item in ["etcd", "etcdctl"] {
             let file = parts.file(etcd, &format!("/usr/bin/{item}"))?;

@@ -127,6 +127,8 @@ pub fn coredns() -> Result<PathBuf> {
 
 /// The version of conda-forge's restic.
 pub const RESTIC: &str = "0.18.1";
+/// The version of runc beside containerd 2.
+pub const RUNC: &str = "1.4.1";
 /// The version of Traefik.
 pub const TRAEFIK: &str = "3.7.1";
 /// The version of the CRDs of the Gateway API.
