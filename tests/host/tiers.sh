@@ -122,9 +122,10 @@ long_tier() {
             gateway) all="$all $CLUSTER gateway" ;;
             snapshots) all="$all $CLUSTER postgres" ;;
             database) all="$all $CLUSTER kubernetes-previous postgres" ;;
-            day) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble chromium:chromium" ;;
+            day) all="$all $CLUSTER gateway kubernetes-previous postgres pebble:pebble chromium:chromium" ;;
             day::short) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble" ;;
             self_service) all="$all $CLUSTER pebble:pebble glewlwyd" ;;
+            tenant_pages) all="$all $CLUSTER pebble:pebble jq:jq apache2-utils:htpasswd" ;;
             broker_volumes) all="$all $CLUSTER postgres seaweedfs" ;;
             takeover) all="$all $CLUSTER first-release" ;;
             grows | isolation) all="$all $CLUSTER $WIREGUARD" ;;

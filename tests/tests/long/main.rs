@@ -51,6 +51,7 @@ mod snapshots;
 mod status_page;
 mod storm;
 mod takeover;
+mod tenant_pages;
 mod tutorial;
 mod verify;
 mod volumes;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::broker_volumes::edit;
 
 const PLAN: &str = "single";
-const DOMAIN: &str = "www.shop.example";
+pub(crate) const DOMAIN: &str = "www.shop.example";
 
 #[test]
 fn a_tenant_adds_a_domain_and_a_login_without_the_operator() {
@@ -30,22 +30,13 @@ fn a_tenant_adds_a_domain_and_a_login_without_the_operator() {
     let login_host = service.site.fleet.network.host("login").unwrap();
     let provider = Glewlwyd::start(&login_host, &service.site.fleet.ca).unwrap();
     let token = provider.log_in().unwrap();
-    let router = &mut service.site.fleet.routers[0];
-    let dns = SocketAddr::new(router.host.v4, 8053);
-    let pebble = Pebble::start_on(&router.host, &json!({"httpPort": 80, "tlsPort": 443})).unwrap();
-    router.crash();
-    fs::write(
-        router.configuration(),
-        fs::read_to_string(router.configuration()).unwrap() + &pebble.section(""),
-    )
-    .unwrap();
-    router.start().unwrap();
+    let pebble = start_ca(&mut service);
     edit(
         &mut service,
         "plans.yaml",
         "dns: {",
         &format!(
-            "firewall: {{pods: {{allow: [{}]}}}}\n  dns: {{public_resolvers: ['{dns}'], ",
+            "firewall: {{pods: {{allow: [{}]}}}}\n  dns: {{",
             login_host.v4
         ),
     );
@@ -76,6 +67,41 @@ fn a_tenant_adds_a_domain_and_a_login_without_the_operator() {
     let mut checks = Checks::default();
     checks.run(|| login(&mut service, &person, &provider, &token));
     checks.run(|| domain(&mut service, &person, &pebble));
+}
+
+/// Gives the router a CA, and the clusters that CA's name server.
+pub(crate) fn start_ca(service: &mut OnDemand) -> Pebble {
+    let router = &mut service.site.fleet.routers[0];
+    let dns = SocketAddr::new(router.host.v4, 8053);
+    let pebble = Pebble::start_on(&router.host, &json!({"httpPort": 80, "tlsPort": 443})).unwrap();
+    router.crash();
+    fs::write(
+        router.configuration(),
+        fs::read_to_string(router.configuration()).unwrap() + &pebble.section(""),
+    )
+    .unwrap();
+    router.start().unwrap();
+    edit(
+        service,
+        "plans.yaml",
+        "dns: {",
+        &format!("dns: {{public_resolvers: ['{dns}'], "),
+    );
+    pebble
+}
+
+/// Creates the TXT record that a notice asks for.
+pub(crate) fn create_record(service: &OnDemand, pebble: &Pebble, notice: &str) {
+    let value = notice
+        .split(' ')
+        .find(|it| it.starts_with("gatehouse-cluster="))
+        .unwrap();
+    let record = json!({"host": format!("_gatehouse.{DOMAIN}."), "value": value}).to_string();
+    Tool::new("curl")
+        .args(["-fsS", "--data", &record, &pebble.dns_url("/set-txt")])
+        .namespace(Some(&service.site.fleet.routers[0].host.namespace))
+        .succeed()
+        .unwrap();
 }
 
 fn login(service: &mut OnDemand, admin: &Person, provider: &Glewlwyd, token: &str) {
@@ -148,11 +174,7 @@ fn login(service: &mut OnDemand, admin: &Person, provider: &Glewlwyd, token: &st
 }
 
 fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
-    let router = &service.site.fleet.routers[0].host;
-    let (namespace, resolve) = (
-        router.namespace.clone(),
-        format!("{DOMAIN}:443:{}", router.v4),
-    );
+    let resolve = format!("{DOMAIN}:443:{}", service.site.fleet.routers[0].host.v4);
     let page = || {
         visitor.curl(&[
             "--cacert",
@@ -162,18 +184,6 @@ fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
             &format!("https://{DOMAIN}/"),
         ])
     };
-    let create_record = |notice: &str| {
-        let value = notice
-            .split(' ')
-            .find(|it| it.starts_with("gatehouse-cluster="))
-            .unwrap();
-        let record = json!({"host": format!("_gatehouse.{DOMAIN}."), "value": value}).to_string();
-        Tool::new("curl")
-            .args(["-fsS", "--data", &record, &pebble.dns_url("/set-txt")])
-            .namespace(Some(&namespace))
-            .succeed()
-            .unwrap();
-    };
     update(service, &json!({"domains": [DOMAIN]}));
     let instructions = service
         .tenant("acme")
@@ -182,7 +192,7 @@ fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
         .body
         .to_string();
     assert!(!page().unwrap().starts_with("shop-"));
-    create_record(&instructions);
+    create_record(service, pebble, &instructions);
     wait::until_true("the page", || page().unwrap().starts_with("shop-")).unwrap();
 
     let (acme, globex) = (service.tenant("acme"), service.tenant("globex"));
@@ -224,7 +234,7 @@ fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
         )
         .unwrap();
     assert!(!is_leased(service));
-    create_record(&instructions);
+    create_record(service, pebble, &instructions);
     service
         .until(
             "the new owner's lease",
