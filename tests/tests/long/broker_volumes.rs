@@ -213,7 +213,7 @@ pub(crate) fn edit(service: &mut OnDemand, file: &str, old: &str, new: &str) {
     service.start_broker().unwrap();
 }
 
-fn bind(service: &mut OnDemand, instance: &str, cluster: &str) -> Person {
+pub(crate) fn bind(service: &mut OnDemand, instance: &str, cluster: &str) -> Person {
     let (tenant, binding) = (
         service.tenant("acme"),
         format!("{instance}/service_bindings/admin"),
