@@ -68,6 +68,11 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
             "matched literally",
         ),
         (
+            format!("ingress a --rule={BLOG}/a(.+)=a:80 --annotation={N}/rewrite-target=/$1"),
+            false,
+            "would be matched literally",
+        ),
+        (
             format!("ingress a --rule={BLOG}/=external:80"),
             true,
             "ExternalName",

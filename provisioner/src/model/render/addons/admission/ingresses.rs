@@ -101,6 +101,10 @@ none(
  "must be Services of this Ingress, separated by commas without spaces",
 ),
         check(&format!("variables.annotations[?{MERGEABLE}].orValue('') != 'master' || variables.paths.all(s, size(s) == 0)"), "a master cannot have paths: move them to a minion"),
+        none(
+            &format!("{}.filter(p, variables.active.exists(k, k in ['{COMMUNITY}use-regex', '{COMMUNITY}rewrite-target']))", literal_paths("[(]")),
+            "would be matched literally: set nginx.org/path-regex and nginx.org/rewrite-target, or use an HTTPRoute with the cluster's `gateway`",
+        ),
         none(&literal_paths("[{}; ]"), "cannot be a path: remove braces, semicolons and spaces"),
         none(
             &format!("variables.annotations.filter(k, k in {lists} && !variables.annotations[k].split(',').all(r, r.trim() == '' || !r.contains('255.255.255.255') && ({is_range})))"),
