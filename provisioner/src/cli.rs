@@ -53,7 +53,7 @@ Creates and manages Kubernetes clusters on Debian hosts over SSH, as described i
     # cluster.yaml
     name: acme-7
     plan: clustered
-    version: \"1.34.3\"
+    version: \"1.37.3\"
     masters: [{name: master-1, address: 10.0.7.11}]
     workers: [{name: worker-1, address: 10.0.7.21}]
     dns: {zone: k8s.example.org}

@@ -38,8 +38,8 @@ contains the SPDX identifier. The same releases always produce the same bytes.";
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
-  provisioner bundle create --kubernetes 1.34 --output bundle.tar
-      Download the newest patch of Kubernetes 1.34 and of the matching components.
+  provisioner bundle create --kubernetes 1.37 --output bundle.tar
+      Download the newest patch of Kubernetes 1.37 and of the matching components.
   provisioner bundle create --locked --from /media/releases --output bundle.tar
       The same bundle again, air-gapped: /media/releases is a copy of another machine's --downloads.
 
@@ -80,7 +80,7 @@ struct CreateArgs {
     /// Directory of your own releases, unpacked into COMPONENT/VERSION
     #[arg(value_name = "DIR")]
     releases: Option<PathBuf>,
-    /// The Kubernetes version: 1.34.3, or 1.34 for its newest patch. Default: the minor version in the lock file, or that of `bundle list`
+    /// The Kubernetes version: 1.37.3, or 1.37 for its newest patch. Default: the minor version in the lock file, or that of `bundle list`
     #[arg(long, value_name = "VERSION", conflicts_with = "releases")]
     kubernetes: Option<Kubernetes>,
     /// Override a component's version: etcd=3.6.18, containerd=2.4 for its newest patch, traefik=none or etcd=default. May be repeated
@@ -114,7 +114,7 @@ struct CreateArgs {
 
 #[derive(Debug, Args)]
 struct ListArgs {
-    /// Kubernetes version: 1.34.3, or 1.34, whose patch is shown as x; `bundle create` looks up the newest one
+    /// Kubernetes version: 1.37.3, or 1.37, whose patch is shown as x; `bundle create` looks up the newest one
     #[arg(value_name = "VERSION", default_value_t = Kubernetes::Patch(components::default_kubernetes()))]
     kubernetes: Kubernetes,
     /// Print JSON

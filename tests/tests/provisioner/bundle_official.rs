@@ -103,7 +103,7 @@ fn the_list_takes_the_versions_that_bundles_are_made_of() {
         list.args(version).run().unwrap()
     };
     for (version, shown) in [
-        (&[][..], "1.34.3"),
+        (&[][..], "1.37.3"),
         (&["1.36"], "1.36.x"),
         (&["1.38.1"], "1.38.1"),
     ] {
