@@ -140,6 +140,8 @@ impl<T: Mapping> Kind for SectionKind<T> {
         }
         let mut own = mapping::<T>().schema();
         remove_generated(&mut own, &self.generated);
+        // The released schema requires nothing in a section, and must keep accepting what it did.
+        own["required"] = json!([]);
         // The reference describes these fields with their own file.
         json!({"type": "object", "allOf": [own]})
     }
