@@ -36,6 +36,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("globex backs up its database", |day| day.back_up("globex")),
     ("every secret is replaced", |day| day.platform.rotate()),
     ("acme deploys again", |day| day.shops[ACME].deploy()),
+    ("globex switches the gateway on", |day| day.platform.update("globex", &json!({"gateway": true}), &day.office)),
     ("the drain timeout passes", Day::outlast_drain),
 ];
 
@@ -71,7 +72,7 @@ const OVERSEAS: Shape = Shape::new(10_000, Duration::from_millis(200));
 
 #[test]
 fn no_visitor_loses_a_request() {
-    let bundle = Bundle::current().unwrap();
+    let bundle = Bundle::with_gateway().unwrap();
     Day::start(&bundle).unwrap().run(CLIENTS, OPERATIONS);
 }
 

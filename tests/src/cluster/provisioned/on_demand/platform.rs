@@ -63,6 +63,7 @@ impl Platform {
             "broker": {"router_ca": ROOT},
             "catalog": {
                 "releases": [{"kubernetes": site.version("kubelet")?, "bundle": bundle}],
+                "cluster": {"allow_cgroup_v1": true},
                 "plans": [
                     {"name": SINGLE, "description": "One host", "topology": SINGLE},
                     {"name": CLUSTERED, "description": "Three hosts", "topology": CLUSTERED, "masters": 1, "workers": 2},
