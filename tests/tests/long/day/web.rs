@@ -47,6 +47,7 @@ pub(super) fn browse(visitor: &mut Visitor) -> Result<()> {
         });
         if responses.len() <= IMAGES {
             visitor.failed(1 + IMAGES - responses.len(), "broken image");
+            eprintln!("Chromium's last error: {:?}", browser.errors().last());
         }
         for (path, status, bytes) in responses {
             visitor.served(&path, status, 0, bytes);
