@@ -2,7 +2,7 @@
 # The single plan: one host is both master and worker.
 name: trial
 plan: single
-version: "1.34.3"
+version: "1.37.3"
 masters:
   - name: trial-1
     address: 10.0.9.11

@@ -2,7 +2,7 @@
 # The clustered plan, with three masters and two workers.
 name: acme-7
 plan: clustered           # 1 to 3 masters (two only while scaling), 1 to 5 workers
-version: "1.34.3"
+version: "1.37.3"
 allow_cgroup_v1: false    # from 1.35 on, workers need cgroup v2 unless this is true
 
 # Defaults for all hosts. Unset fields come from your SSH configuration.

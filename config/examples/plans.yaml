@@ -1,8 +1,8 @@
 # yaml-language-server: $schema=../schemas/plans.json
 # The catalog of `provisioner serve`.
 releases:                 # oldest first; new clusters get the last
-  - kubernetes: "1.34.3"
-    bundle: /var/lib/gatehouse/bundles/1.34.3.tar
+  - kubernetes: "1.37.3"
+    bundle: /var/lib/gatehouse/bundles/1.37.3.tar
 
 cluster:                  # fields of cluster.yaml, for all clusters
   dns: {zone: k8s.example.org}

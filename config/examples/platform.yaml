@@ -9,7 +9,7 @@ acme:                     # by using a CA you accept its terms of service
 
 catalog:
   releases:               # from `provisioner bundle create`; new clusters get the last
-    - {kubernetes: "1.34.3", bundle: bundle.tar}
+    - {kubernetes: "1.37.3", bundle: bundle.tar}
   plans:
     - {name: single, description: One host, topology: single}
     - {name: clustered, description: Three masters and two workers, topology: clustered}

@@ -43,8 +43,8 @@ fn a_mistake_in_the_plans_is_reported_at_its_line() {
         ("workers: 2", "workers: 2\n    max_workers: 1", "workers: 2", "more than `max_workers`"),
         ("masters: 3", "masters: 2", "masters", "2"),
         ("name: clustered", "name: other\n    id: single", "other", "listed twice"),
-        ("\ncluster:", "  - {kubernetes: 1.34.3, bundle: b}\ncluster:", "bundle: b", "not newer"),
-        ("\ncluster:", "  - {kubernetes: 1.36.0, bundle: b}\ncluster:", "bundle: b", "directly"),
+        ("\ncluster:", "  - {kubernetes: 1.37.3, bundle: b}\ncluster:", "bundle: b", "not newer"),
+        ("\ncluster:", "  - {kubernetes: 1.39.0, bundle: b}\ncluster:", "bundle: b", "directly"),
     ]);
     let (before, after) = (PLANS.find("  registry:").unwrap(), PLANS.find("\nplans:").unwrap());
     let without = [(&PLANS[before..after], "", "dns", "missing field `registry`")];

@@ -28,9 +28,10 @@ pub(crate) fn config() -> BrokerConfig {
     .unwrap()
 }
 
+/// The example, with a release that is older than those of the tests.
 pub(crate) fn plans() -> PlansFile {
     PlansFile::parse(
-        include_str!("../../../config/examples/plans.yaml"),
+        &include_str!("../../../config/examples/plans.yaml").replace("1.37.3", "1.34.3"),
         Path::new("/plans.yaml"),
     )
     .unwrap()
