@@ -14,9 +14,9 @@ use kube::core::Request;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-pub use self::conflicts::{CLASS, CLOSED, DENY_LIST, MERGEABLE, OFF, PROTECTIONS};
+pub use self::conflicts::{CLASS, CLOSED, DENY_LIST, MERGEABLE, OFF, PROTECTIONS, is_active};
 use crate::host::call::kubernetes::client;
-use crate::kube_api::{SETTLE, allowing, changed, send, text};
+use crate::kube_api::{SETTLE, allowing, changed, send, text, warning};
 
 /// Its systemd unit.
 pub const UNIT: &str = "gatehouse-ingress-guard.service";
@@ -89,16 +89,9 @@ async fn set_closed(client: &Client, metadata: &Value, reason: Option<&str>) -> 
     .await?;
     let Some(reason) = reason else { return Ok(()) };
     let now = daemon::timestamp::rfc3339_seconds(SystemTime::now());
-    let event = json!({
-        "metadata": {"name": format!("closed.{}", &crate::sha256::of(format!("{uid} {reason}"))[..32])},
-        "involvedObject": {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "namespace": namespace, "name": name, "uid": uid},
-        "type": "Warning",
-        "reason": "Closed",
-        "message": format!("All requests get 403: {reason}"),
-        "source": {"component": USER},
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-    });
+    let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "namespace": namespace, "name": name, "uid": uid});
+    let message = format!("All requests get 403: {reason}");
+    let event = warning(&ingress, USER, "Closed", &message, &now);
     let events = Request::new(format!("/api/v1/namespaces/{namespace}/events"));
     let request = events.create(&PostParams::default(), event.to_string().into())?;
     allowing(409, send(client, request).await.map(drop))

@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use kube::Client;
 use kube::api::{WatchEvent, WatchParams};
 use kube::core::Request;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 /// The shortest time between a controller's rounds, so that a burst of changes shares one.
@@ -56,6 +56,29 @@ pub(crate) fn allowing(status: u16, result: Result<()>) -> Result<()> {
         }
         result => result,
     }
+}
+
+/// An Event about the object that `reference` identifies. Repeats have the same name.
+pub(crate) fn warning(
+    reference: &Value,
+    source: &str,
+    reason: &str,
+    message: &str,
+    now: &str,
+) -> Value {
+    let name = crate::sha256::of(format!("{} {message}", reference["uid"]));
+    json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": {"namespace": reference["namespace"], "name": format!("gatehouse.{}", &name[..32])},
+        "involvedObject": reference,
+        "type": "Warning",
+        "reason": reason,
+        "message": message,
+        "source": {"component": source},
+        "firstTimestamp": now,
+        "lastTimestamp": now,
+    })
 }
 
 pub(crate) fn text(value: &Value) -> &str {

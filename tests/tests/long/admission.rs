@@ -112,6 +112,11 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
             "only to the class nginx",
         ),
         (
+            annotated("ingress.kubernetes.io/denylist-source-range=0.0.0.0/0,::/0"),
+            false,
+            "would not be enforced",
+        ),
+        (
             annotated(&format!("{N}/server-snippet=deny")),
             false,
             "snippets are disabled",

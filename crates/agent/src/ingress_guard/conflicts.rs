@@ -12,17 +12,23 @@ pub const CLASS: &str = "nginx";
 pub const CLOSED: &str = "gatehouse/closed";
 /// Makes an Ingress the `master` of a host, or a `minion` that adds paths to it.
 pub const MERGEABLE: &str = "nginx.org/mergeable-ingress-type";
-/// The one protection for which the range of all addresses means something.
-pub const DENY_LIST: &str = "nginx.ingress.kubernetes.io/denylist-source-range";
+/// With any prefix, the one protection for which the range of all addresses means something.
+pub const DENY_LIST: &str = "denylist-source-range";
 /// The annotations that keep clients out.
 pub const PROTECTIONS: [&str; 4] = [
     "nginx.ingress.kubernetes.io/allowlist-source-range",
     "nginx.ingress.kubernetes.io/whitelist-source-range",
-    DENY_LIST,
+    "nginx.ingress.kubernetes.io/denylist-source-range",
     "nginx.org/basic-auth-secret",
 ];
 /// An annotation with one of these values protects nothing.
 pub const OFF: [&str; 5] = ["", "0", "false", "off", "0.0.0.0/0,::/0"];
+
+/// Whether an annotation switches something on.
+#[must_use]
+pub fn is_active(name: &str, value: &str) -> bool {
+    !OFF.contains(&value) || (name.ends_with(DENY_LIST) && !value.is_empty())
+}
 
 /// One host of an Ingress.
 struct Claim<'a> {
@@ -96,8 +102,7 @@ fn protections(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
     let values = PROTECTIONS
         .into_iter()
         .map(|name| (name, annotation(ingress, name)));
-    values
-        .filter(|&(name, value)| !OFF.contains(&value) || (name == DENY_LIST && !value.is_empty()))
+    values.filter(|&(name, value)| is_active(name, value))
 }
 
 fn is_ours(ingress: &Value) -> bool {
@@ -148,7 +153,12 @@ mod tests {
                 assert_eq!(closed(&pair), expected);
             }
         }
-        let nobody = ingress("admin", "2", "/admin", json!({DENY_LIST: "0.0.0.0/0,::/0"}));
+        let nobody = ingress(
+            "admin",
+            "2",
+            "/admin",
+            json!({PROTECTIONS[2]: "0.0.0.0/0,::/0"}),
+        );
         assert_eq!(
             closed(&[ingress("login", "1", "/", json!({})), nobody]),
             ["login"]

@@ -354,19 +354,7 @@ impl Inventory {
 /// An Event about a claim, which `claim` identifies by namespace, name and UID. Repeats have the same name.
 #[must_use]
 pub fn warning(claim: &Value, reason: &str, message: &str, now: &str) -> Value {
-    let name = crate::sha256::of(format!("{} {message}", claim["uid"]));
-    json!({
-        "apiVersion": "v1",
-        "kind": "Event",
-        "metadata": {"namespace": claim["namespace"], "name": format!("storage.{}", &name[..32])},
-        "involvedObject": claim_reference(claim),
-        "type": "Warning",
-        "reason": reason,
-        "message": message,
-        "source": {"component": PROVISIONER},
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-    })
+    crate::kube_api::warning(&claim_reference(claim), PROVISIONER, reason, message, now)
 }
 
 pub(super) fn claim_reference(claim: &Value) -> Value {

@@ -1,6 +1,6 @@
 //! The checks of Ingresses, in CEL. JSON strings and lists are valid CEL literals.
 
-use agent::ingress_guard::{self, DENY_LIST, OFF, PROTECTIONS};
+use agent::ingress_guard::{self, DENY_LIST, MERGEABLE, OFF, PROTECTIONS};
 use config::cluster::{ClusterSpec, Gateway, IngressController};
 use serde_json::{Value, json};
 
@@ -12,7 +12,6 @@ use crate::model::render::ingress::{CLASS, HEAD_SIZE, serves_grpc};
 use crate::model::render::registrar::apps_pattern;
 use crate::model::stack::{self, Stack};
 
-const MERGEABLE: &str = "'nginx.org/mergeable-ingress-type'";
 /// Comparing more items with each other would exceed CEL's cost limit.
 const MAX_COMPARED: usize = 100;
 
@@ -35,8 +34,8 @@ pub(super) fn variables() -> Value {
         (
             "active",
             format!(
-                "variables.annotations.filter(k, !(variables.annotations[k] in {}))",
-                json!(OFF)
+                "variables.annotations.filter(k, {})",
+                is_active("variables.annotations[k]")
             ),
         ),
         (
@@ -54,6 +53,14 @@ pub(super) fn variables() -> Value {
     ]
     .map(|(name, expression)| json!({"name": name, "expression": expression}))
     .into()
+}
+
+/// [`ingress_guard::is_active`] for the annotation `k`.
+fn is_active(value: &str) -> String {
+    format!(
+        "(!({value} in {}) || k.endsWith('{DENY_LIST}') && {value} != '')",
+        json!(OFF)
+    )
 }
 
 fn is_ours(ingress: &str) -> String {
@@ -100,7 +107,7 @@ none(
  &format!("variables.annotations.filter(k, k.matches('^{F5}(grpc|ssl|websocket)-services$') && !variables.annotations[k].split(',').all(n, {is_backend}))"),
  "must be Services of this Ingress, separated by commas without spaces",
 ),
-        check(&format!("variables.annotations[?{MERGEABLE}].orValue('') != 'master' || variables.paths.all(s, size(s) == 0)"), "a master cannot have paths: move them to a minion"),
+        check(&format!("variables.annotations[?'{MERGEABLE}'].orValue('') != 'master' || variables.paths.all(s, size(s) == 0)"), "a master cannot have paths: move them to a minion"),
         none(
             &format!("{}.filter(p, variables.active.exists(k, k in ['{COMMUNITY}use-regex', '{COMMUNITY}rewrite-target']))", literal_paths("[(]")),
             "would be matched literally: set nginx.org/path-regex and nginx.org/rewrite-target, or use an HTTPRoute with the cluster's `gateway`",
@@ -129,7 +136,7 @@ none(
     }
     if !spec.edge.apps.passthrough {
         checks.push(check(
-            &format!("{MERGEABLE} in variables.annotations || !variables.paths.exists(s, size(s) == 1 && s[0].?path.orValue('').startsWith('/.well-known/acme-challenge/'))"),
+            &format!("'{MERGEABLE}' in variables.annotations || !variables.paths.exists(s, size(s) == 1 && s[0].?path.orValue('').startsWith('/.well-known/acme-challenge/'))"),
             "an ACME solver is not needed: add the host to the cluster's `domains`, and the routers obtain its certificate",
         ));
     }
@@ -276,7 +283,7 @@ fn f5_warnings(spec: &ClusterSpec) -> Vec<Value> {
 /// The hosts that the Ingress `params` has too, so that the controller serves only the older of the two.
 fn contested_hosts() -> String {
     let [own, other] = ["object", "params"]
-        .map(|it| format!("{it}.metadata.?annotations[?{MERGEABLE}].orValue('')"));
+        .map(|it| format!("{it}.metadata.?annotations[?'{MERGEABLE}'].orValue('')"));
     let shares_path =
         "r.?http.?paths.orValue([]).exists(q, variables.paths[0].exists(p, p.?path == q.?path))";
     let competes = format!(
@@ -294,9 +301,9 @@ pub(super) fn lost_protection() -> Value {
         let value = |of: &str| format!("{of}.metadata.?annotations[?k].orValue('')");
         let (lost, own, other) = (value(loser), value("object"), value("params"));
         format!(
-            "{}.exists(k, (!({lost} in {}) || k == '{DENY_LIST}' && {lost} != '') && {own} != {other})",
+            "{}.exists(k, {} && {own} != {other})",
             json!(PROTECTIONS),
-            json!(OFF),
+            is_active(&lost),
         )
     };
     // The controller breaks a tie by UID, so either may lose.

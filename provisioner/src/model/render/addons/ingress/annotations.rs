@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use agent::ingress_guard::OFF;
+use agent::ingress_guard::is_active;
 use config::cluster::{ClusterSpec, IngressController};
 
 /// The prefix of ingress-nginx, which most charts use.
@@ -93,7 +93,7 @@ impl Protection {
     ) -> Option<&'a String> {
         let mut active = annotations
             .iter()
-            .filter(|it| !OFF.contains(&it.1.as_str()))
+            .filter(|(name, value)| is_active(name, value))
             .map(|it| it.0);
         let is_replaced = active
             .clone()
@@ -199,4 +199,23 @@ pub(crate) fn protections(spec: &ClusterSpec, controller: IngressController) -> 
         ));
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_all_addresses_protects_only_if_it_denies() {
+        let protection = Protection {
+            prefixes: vec![LEGACY.to_owned()],
+            equivalent: None,
+            advice: "",
+        };
+        let is_ignored = SOURCE_RANGES.map(|name| {
+            let annotations = [(format!("{LEGACY}{name}"), "0.0.0.0/0,::/0".to_owned())].into();
+            protection.ignored(&annotations).is_some()
+        });
+        assert_eq!(is_ignored, [false, false, true]);
+    }
 }
