@@ -58,3 +58,16 @@ pub(super) fn binding(kind: [&str; 2], namespace: &str, account: &str, role: &st
     });
     object(kind, scope, role, rest)
 }
+
+/// A ClusterRole for a `User` or `Group` of the same name, and its binding.
+pub(super) fn cluster_rights(kind: &str, name: &str, rules: &[Value]) -> [Value; 2] {
+    const RBAC: &str = "rbac.authorization.k8s.io";
+    let binding = json!({
+        "roleRef": {"apiGroup": RBAC, "kind": CLUSTER_ROLE[1], "name": name},
+        "subjects": [{"apiGroup": RBAC, "kind": kind, "name": name}],
+    });
+    [
+        object(CLUSTER_ROLE, None, name, json!({"rules": rules})),
+        object(CLUSTER_ROLE_BINDING, None, name, binding),
+    ]
+}

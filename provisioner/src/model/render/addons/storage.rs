@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::admission::WITH_POLICIES;
 use super::{Addon, Enabled, Input};
-use crate::model::render::manifest::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, Manifest, object, rule};
+use crate::model::render::manifest::{Manifest, cluster_rights, object, rule};
 use crate::model::render::storage::GROUP;
 
 /// The class of volumes with backups.
@@ -57,7 +57,6 @@ fn manifest(input: &Input<'_>) -> Manifest {
 }
 
 fn rights() -> [Value; 2] {
-    const RBAC: &str = "rbac.authorization.k8s.io";
     let rules = [
         rule(
             "",
@@ -74,14 +73,7 @@ fn rights() -> [Value; 2] {
             &["create", "patch"],
         ),
     ];
-    let binding = json!({
-        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": GROUP},
-        "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": GROUP}],
-    });
-    [
-        object(CLUSTER_ROLE, None, GROUP, json!({"rules": rules})),
-        object(CLUSTER_ROLE_BINDING, None, GROUP, binding),
-    ]
+    cluster_rights("Group", GROUP, &rules)
 }
 
 /// RBAC cannot restrict a controller to its own worker's objects.

@@ -11,9 +11,7 @@ use super::{
     CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, fallback, field,
     forwarded, mutual_tls, objects,
 };
-use crate::model::render::manifest::{
-    CLUSTER_ROLE, CLUSTER_ROLE_BINDING, CONFIG_MAP, Manifest, object, rule,
-};
+use crate::model::render::manifest::{CONFIG_MAP, Manifest, cluster_rights, object, rule};
 use crate::model::render::registrar::api_name;
 use crate::model::stack::{self, Stack};
 
@@ -156,8 +154,6 @@ fn everywhere() -> Vec<Value> {
 }
 
 fn guard_rights() -> [Value; 2] {
-    const RBAC: &str = "rbac.authorization.k8s.io";
-    let name = ingress_guard::USER;
     let rules = [
         rule(
             "networking.k8s.io",
@@ -166,14 +162,7 @@ fn guard_rights() -> [Value; 2] {
         ),
         rule("", &["events"], &["create"]),
     ];
-    let binding = json!({
-        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name},
-        "subjects": [{"apiGroup": RBAC, "kind": "User", "name": name}],
-    });
-    [
-        object(CLUSTER_ROLE, None, name, json!({"rules": rules})),
-        object(CLUSTER_ROLE_BINDING, None, name, binding),
-    ]
+    cluster_rights("User", ingress_guard::USER, &rules)
 }
 
 /// Its configuration, and the labels with which it notes its version on its own pods.
