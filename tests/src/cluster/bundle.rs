@@ -152,12 +152,7 @@ impl Bundle {
         let mut sources = Sources::find(Release::Newer, &Kubernetes::Current.directory()?)?;
         let version = sources.parts.version(Release::Newer, "runc")?;
         let file = sources.parts.file(Release::Newer, "/usr/sbin/runc")?;
-        sources
-            .programs
-            .retain(|path, _| !path.starts_with("runc/"));
-        sources
-            .programs
-            .insert(format!("runc/{version}/runc"), file);
+        replace_runc(&mut sources.programs, &version, file);
         Self::cached("debian-13", &sources)
     }
 
@@ -303,9 +298,8 @@ impl Sources {
             programs.insert(format!("{component}/{version}/{item}"), file);
         }
         if of_today {
-            programs.retain(|path, _| !path.starts_with("runc/"));
             let file = parts::downloaded(&format!("runc-{}/runc", parts::RUNC))?;
-            programs.insert(format!("runc/{}/runc", parts::RUNC), file);
+            replace_runc(&mut programs, parts::RUNC, file);
         }
         let version = parts.version(etcd, "etcd-server")?;
         for item in ["etcd", "etcdctl"] {
@@ -425,4 +419,9 @@ impl Sources {
             .succeed()
             .map(drop)
     }
+}
+
+fn replace_runc(programs: &mut BTreeMap<String, PathBuf>, version: &str, file: PathBuf) {
+    programs.retain(|path, _| !path.starts_with("runc/"));
+    programs.insert(format!("runc/{version}/runc"), file);
 }

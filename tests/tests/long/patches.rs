@@ -6,9 +6,8 @@ use harness::checks::Checks;
 use harness::cluster::bundle::{self, Bundle};
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
-use harness::cluster::provisioned::objects::{disruption_budget, ingress, web};
 use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
-use harness::cluster::provisioned::{ClusterPlan, Site, ZONE, shop};
+use harness::cluster::provisioned::{ClusterPlan, Site, shop};
 use harness::cluster::wait;
 use serde_json::json;
 
@@ -126,19 +125,7 @@ fn a_broken_runtime_stops_a_fleet_upgrade_at_one_worker() {
     service.site.load_shop(&workers).unwrap();
     let people = [("a", &names[0]), ("b", &names[1])].map(|(instance, name)| {
         let person = bind(&mut service, instance, name);
-        let host = format!("shop-apps-{name}.{ZONE}");
-        for object in [
-            web("shop", 2),
-            disruption_budget("shop", 1),
-            ingress(&host, "shop"),
-        ] {
-            person.kubectl_with(&["apply", "-f", "-"], &object).unwrap();
-        }
-        person.wait_for_rollout(&["deploy/shop"]).unwrap();
-        wait::until_true("the shop", || {
-            (0..10).all(|_| person.get(&shop(name)).is_ok_and(|it| it.ends_with(" 200")))
-        })
-        .unwrap();
+        person.deploy_shop(name).unwrap();
         person
     });
 

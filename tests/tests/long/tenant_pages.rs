@@ -230,7 +230,7 @@ impl Session {
         })
         .unwrap();
         assert!(
-            began.elapsed() < Duration::from_secs(120),
+            began.elapsed() < Duration::from_secs(60),
             "{:?}",
             began.elapsed()
         );

@@ -245,6 +245,17 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
             0,
         );
     }
+    let (file, hidden) = (
+        site.home.join("cluster.yaml"),
+        site.home.join("hidden.yaml"),
+    );
+    std::fs::rename(&file, &hidden).unwrap();
+    let verify = format!(
+        "backup verify first.backup --identity backup.key --bundle {}",
+        site.bundle.display()
+    );
+    assert!(provision(site, &verify, 0).contains("volume"));
+    std::fs::rename(hidden, file).unwrap();
     assert_eq!(shell(site, "w1", IMAGES).lines().count(), 1);
     assert_eq!(cluster.inside("a", "cat /data/word"), "one");
 }

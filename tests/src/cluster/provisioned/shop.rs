@@ -17,6 +17,30 @@ pub fn shop(cluster: &str) -> String {
     format!("https://shop-apps-{cluster}.{ZONE}/")
 }
 
+impl Person {
+    /// Deploys the shop, and waits until it serves.
+    ///
+    /// # Errors
+    /// If it does not.
+    pub fn deploy_shop(&self, cluster: &str) -> Result<()> {
+        let host = format!("shop-apps-{cluster}.{ZONE}");
+        for object in [
+            web("shop", 2),
+            disruption_budget("shop", 1),
+            ingress(&host, "shop"),
+        ] {
+            self.kubectl_with(&["apply", "-f", "-"], &object)?;
+        }
+        let url = shop(cluster);
+        self.wait_for_rollout(&["deploy/shop"])?;
+        // On every worker: routers ask them in turn.
+        wait::until_true("the shop to open", || {
+            (0..10).all(|_| self.get(&url).is_ok_and(|it| it.ends_with(" 200")))
+        })?;
+        Ok(())
+    }
+}
+
 impl Site {
     /// Opens one with two pods, of which one stays where a node is drained. Gives somebody who may use the cluster's API, too.
     ///
@@ -25,20 +49,7 @@ impl Site {
     pub fn open_shop(&self, cluster: &str, workers: &[&str]) -> Result<Person> {
         self.load_shop(workers)?;
         let person = self.person(cluster, Release::Newer)?;
-        let host = format!("shop-apps-{cluster}.{ZONE}");
-        for object in [
-            web("shop", 2),
-            disruption_budget("shop", 1),
-            ingress(&host, "shop"),
-        ] {
-            person.kubectl_with(&["apply", "-f", "-"], &object)?;
-        }
-        let url = shop(cluster);
-        person.wait_for_rollout(&["deploy/shop"])?;
-        // On every worker: routers ask them in turn.
-        wait::until_true("the shop to open", || {
-            (0..10).all(|_| person.get(&url).is_ok_and(|it| it.ends_with(" 200")))
-        })?;
+        person.deploy_shop(cluster)?;
         Ok(person)
     }
 
