@@ -11,6 +11,11 @@ fn playground(spares: &[&str]) -> Tool {
         .args(spares)
 }
 
+fn with_s3(spares: &[&str]) -> Tool {
+    let weed = harness::cluster::parts::downloaded("seaweedfs-4.18/weed").unwrap();
+    playground(spares).environment("WEED", &weed.to_string_lossy())
+}
+
 fn run(playground: Tool, session: &str) {
     let functions = include_str!("platform/functions.sh");
     let output = playground
@@ -52,11 +57,14 @@ fn it_survives_the_loss_of_one_edge_host_and_of_all() {
 
 #[test]
 fn backups_to_s3_continue_after_the_loss_of_the_leader() {
-    let weed = harness::cluster::parts::downloaded("seaweedfs-4.18/weed").unwrap();
-    let playground = playground(&["e4"]);
+    run(with_s3(&["e4"]), include_str!("platform/offsite.sh"));
+}
+
+#[test]
+fn the_advice_for_production_works_on_a_serving_platform() {
     run(
-        playground.environment("WEED", &weed.to_string_lossy()),
-        include_str!("platform/offsite.sh"),
+        with_s3(&["p2", "p3", "p4", "p5", "p6"]),
+        include_str!("platform/production.sh"),
     );
 }
 

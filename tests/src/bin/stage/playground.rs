@@ -74,7 +74,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
 pub(crate) fn send(order: &str) -> Result<()> {
     if matches!(order, "" | "help" | "--help" | "-h") {
         println!("usage: playground COMMAND\n{}", orders::HELP);
-        println!("  dns ADDRESS...    resolve *.{ZONE} to these addresses");
+        println!("  dns ADDRESS...    resolve *.{ZONE} and *.example to these addresses");
         return Ok(());
     }
     let socket = std::env::var_os(SOCKET).context("not inside a playground: run ./x playground")?;
@@ -152,7 +152,7 @@ fn write_settings(site: &Site) -> Result<()> {
     site.write(".etc/bashrc", BASHRC)
 }
 
-/// Resolves every name in the clusters' zone to the router, as a wildcard record does.
+/// Resolves every name in the clusters' zone and in `.example` to the router, as a wildcard record does.
 fn start_dns(site: &Site, routers: &[IpAddr]) -> Result<Process> {
     let mut command = Command::new("/usr/sbin/dnsmasq");
     command
@@ -163,8 +163,12 @@ fn start_dns(site: &Site, routers: &[IpAddr]) -> Result<Process> {
             "--no-hosts",
         ])
         .args(["--listen-address=127.0.0.1", "--bind-interfaces"])
-        .arg(format!("--local=/{ZONE}/"))
-        .args(routers.iter().map(|it| format!("--address=/{ZONE}/{it}")));
+        .arg(format!("--local=/{ZONE}/example/"))
+        .args(
+            routers
+                .iter()
+                .map(|it| format!("--address=/{ZONE}/example/{it}")),
+        );
     let namespace = Some(&site.fleet.client.namespace);
     // An earlier server's log says "started" too.
     File::create(site.fleet.home().join("dnsmasq.log"))?;

@@ -1,6 +1,8 @@
 # shellcheck shell=sh
 # Used by every session.
 
+zone=k8s.example.org
+
 address() { ssh -G "$1" </dev/null 2>/dev/null | sed -n 's/^hostname //p'; }
 hosts() { for host; do printf '{name: %s, address: %s}, ' "$host" "$(address "$host")"; done; }
 # shellcheck disable=SC2046 # one address a word
@@ -10,14 +12,14 @@ dns() { playground dns $(for host; do address "$host"; done); }
 describe() {
     # shellcheck disable=SC2086 # one host a word
     cat >platform.yaml <<END
-zone: k8s.example.org
+zone: $zone
 edge: [$(hosts "$@")]
 acme: {directory: "https://10.77.0.3:14000/dir", ca: pebble-server.pem, dns: {command: [./dns-hook]}}
 broker: {router_ca: pebble-root.pem}
 catalog:
   releases: [{kubernetes: 1.34.3, bundle: ${BUNDLE-bundle.tar}}${RELEASE-}]
-  plans: [{name: single, description: One host, topology: single}]
-  cluster: {maintenance: {command: [touch, /run/reboot-required]}}
+  plans: [{name: single, description: One host, topology: single}${PLANS-}]
+  cluster: {maintenance: {command: [touch, /run/reboot-required]}${CLUSTER-}}
 pool: {hosts: [$(hosts ${POOL-host-1})]}
 ${MORE-}
 END
@@ -52,7 +54,7 @@ osb() {
     method=$1 path=$2
     shift 2
     curl -fsS --connect-timeout 6 --netrc-file netrc -H 'X-Broker-API-Version: 2.17' -X "$method" "$@" \
-        "https://broker.k8s.example.org/v2/service_instances/$path"
+        "https://broker.$zone/v2/service_instances/$path"
 }
 
 is_done() { osb GET "$1/last_operation" | jq -en 'input | ., .state == "succeeded"'; }
@@ -60,10 +62,22 @@ is_done() { osb GET "$1/last_operation" | jq -en 'input | ., .state == "succeede
 # request PATH: orders or binds. `create` also waits.
 request() {
     osb PUT "$1?accepts_incomplete=true" --output created \
-        --json '{"service_id": "gatehouse-kubernetes", "plan_id": "single", "organization_guid": "a", "space_guid": "a"}'
+        --json '{"service_id": "gatehouse-kubernetes", "plan_id": "'"${PLAN-single}"'", "organization_guid": "a", "space_guid": "a"}'
 }
 
 create() { request "$1" && eventually is_done "$1"; }
+
+# Starts an S3 server with the bucket `backups` on the operator's machine, whose address is then in $s3.
+start_s3() {
+    s3=$(ip -4 -o address show scope global | sed 's/.* inet //; s,/.*,,; q')
+    echo '{"identities": [{"name": "a", "credentials": [{"accessKey": "a", "secretKey": "s3-secret"}], "actions": ["Admin"]}]}' >s3.json
+    printf '[default]\naws_access_key_id = a\naws_secret_access_key = s3-secret\n' >s3.credentials
+    mkdir s3
+    # shellcheck disable=SC2016 # for the inner shell
+    unshare --mount sh -c 'mount --bind . /mnt && cd /mnt && mount -t tmpfs tmpfs /tmp && exec "$@"' sh "$WEED" server -ip="$s3" -dir=s3 \
+        -s3 -s3.config=s3.json -volume.max=50 -master.volumeSizeLimitMB=256 >s3.log 2>&1 &
+    eventually curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 --user a:s3-secret -X PUT "http://$s3:8333/backups"
+}
 
 leader() { provisioner platform status --json | jq -r .broker; }
 is_healthy() { provisioner platform status; }
@@ -77,7 +91,7 @@ bind_to() {
 
 open_shop() {
     create shop
-    SHOP=shop-apps-$(jq -r .metadata.attributes.cluster created).k8s.example.org
+    SHOP=shop-apps-$(jq -r .metadata.attributes.cluster created).$zone
     bind_to shop first
     playground load host-1
     kubectl create deployment shop --image=gatehouse.test/web:1
