@@ -1,7 +1,8 @@
 //! Closes an Ingress that would bypass another one's password or allow list.
 //!
 //! F5's controller serves only the older of two Ingresses for a host. Admission refuses the second if that loses a protection,
-//! but it sees only stored objects, and helm creates both at once. Every master runs this loop; they all reach the same result.
+//! but it sees only stored objects, and helm creates both at once. Nor does it know what the controller rejects, whose
+//! requests then go to the next best match. Every master runs this loop; they all reach the same result.
 
 mod conflicts;
 
@@ -27,6 +28,8 @@ pub const KUBECONFIG: &str = "/etc/kubernetes/ingress-guard.conf";
 const API: &str = "/apis/networking.k8s.io/v1";
 /// The time between rounds while the watch reports nothing.
 const IDLE: Duration = Duration::from_secs(30);
+/// How long the controller may take to give a new Ingress its address.
+const GRACE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(2);
 
 pub(crate) fn run() -> Result<()> {
@@ -71,7 +74,8 @@ async fn round(client: &Client, path: &str) -> Result<String> {
     let list = send(client, Request::new(path).list(&ListParams::default())?).await?;
     let ingresses = list["items"].as_array().map_or(&[][..], Vec::as_slice);
     let mut result = Ok(());
-    for (ingress, reason) in conflicts::changes(ingresses) {
+    let old = daemon::timestamp::rfc3339_seconds(SystemTime::now() - GRACE);
+    for (ingress, reason) in conflicts::changes(ingresses, &old) {
         let outcome = set_closed(client, &ingress["metadata"], reason.as_deref()).await;
         result = result.and(allowing(404, outcome));
     }

@@ -37,8 +37,9 @@ struct Claim<'a> {
     rule: &'a Value,
 }
 
-/// The Ingresses whose annotation is wrong, each with the reason to close it, or `None` to open it.
-pub(super) fn changes(ingresses: &[Value]) -> Vec<(&Value, Option<String>)> {
+/// The Ingresses whose annotation is wrong, each with the reason to close it, or `None` to open it. An Ingress that was created
+/// before `old` and has no address counts as rejected.
+pub(super) fn changes<'a>(ingresses: &'a [Value], old: &str) -> Vec<(&'a Value, Option<String>)> {
     // An Ingress reaches only its own namespace's Services, so one in another namespace exposes nothing.
     let mut hosts: BTreeMap<[&str; 2], Vec<Claim<'_>>> = BTreeMap::new();
     for (index, ingress) in ingresses.iter().enumerate().filter(|it| is_ours(it.1)) {
@@ -52,7 +53,7 @@ pub(super) fn changes(ingresses: &[Value]) -> Vec<(&Value, Option<String>)> {
         }
     }
     let mut reasons = vec![None; ingresses.len()];
-    for ([_, host], claims) in &hosts {
+    for (&[namespace, host], claims) in &hosts {
         for protected in claims
             .iter()
             .filter(|it| protections(it.ingress).next().is_some())
@@ -61,6 +62,26 @@ pub(super) fn changes(ingresses: &[Value]) -> Vec<(&Value, Option<String>)> {
                 let other = text(&protected.ingress["metadata"]["name"]);
                 reasons[exposing.index].get_or_insert_with(|| format!(
                     "it would serve the host \"{host}\" without the password or allow list of the Ingress {other}: delete one of them, and use {MERGEABLE}"
+                ));
+            }
+            if has_address(protected.ingress)
+                || text(&protected.ingress["metadata"]["creationTimestamp"]) >= old
+            {
+                continue;
+            }
+            let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
+            let wider = [&*wildcard, ""]
+                .into_iter()
+                .filter_map(|it| hosts.get(&[namespace, it]))
+                .flatten();
+            for exposing in claims
+                .iter()
+                .chain(wider)
+                .filter(|it| it.takes_over(protected))
+            {
+                let other = text(&protected.ingress["metadata"]["name"]);
+                reasons[exposing.index].get_or_insert_with(|| format!(
+                    "it would serve the paths of the rejected Ingress {other} without its password or allow list: correct or delete {other}"
                 ));
             }
         }
@@ -81,8 +102,29 @@ impl Claim<'_> {
         // The controller breaks a tie by UID, so either may win.
         self.competes_with(protected)
             && created(self) <= created(protected)
-            && protections(protected.ingress)
-                .any(|(name, value)| annotation(self.ingress, name) != value)
+            && self.lacks_protection_of(protected)
+    }
+
+    /// Whether it passes the requests for a rejected Ingress to the same Service. A master stands for any path of its minions.
+    fn takes_over(&self, rejected: &Self) -> bool {
+        let has_regex = [self, rejected]
+            .iter()
+            .any(|it| !annotation(it.ingress, "nginx.org/path-regex").is_empty());
+        let covers = |own: &Value, other: &Value| {
+            own["backend"]["service"]["name"] == other["backend"]["service"]["name"]
+                && (has_regex || text(&other["path"]).starts_with(text(&own["path"])))
+        };
+        let overlaps = |own| {
+            rejected.entries().next().is_none()
+                || rejected.entries().any(|other| covers(own, other))
+        };
+        has_address(self.ingress)
+            && self.lacks_protection_of(rejected)
+            && self.entries().any(overlaps)
+    }
+
+    fn lacks_protection_of(&self, other: &Self) -> bool {
+        protections(other.ingress).any(|(name, value)| annotation(self.ingress, name) != value)
     }
 
     fn competes_with(&self, other: &Self) -> bool {
@@ -94,8 +136,19 @@ impl Claim<'_> {
     }
 
     fn paths(&self) -> impl Iterator<Item = &Value> {
-        items(&self.rule["http"]["paths"]).map(|it| &it["path"])
+        self.entries().map(|it| &it["path"])
     }
+
+    fn entries(&self) -> impl Iterator<Item = &Value> {
+        items(&self.rule["http"]["paths"])
+    }
+}
+
+/// The controller removes the address of an Ingress that it rejects.
+fn has_address(ingress: &Value) -> bool {
+    items(&ingress["status"]["loadBalancer"]["ingress"])
+        .next()
+        .is_some()
 }
 
 fn protections(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
@@ -136,7 +189,9 @@ mod tests {
     }
 
     fn closed(ingresses: &[Value]) -> Vec<&str> {
-        let closing = changes(ingresses).into_iter().filter(|it| it.1.is_some());
+        let closing = changes(ingresses, "5")
+            .into_iter()
+            .filter(|it| it.1.is_some());
         closing.map(|it| text(&it.0["metadata"]["name"])).collect()
     }
 
@@ -204,8 +259,52 @@ mod tests {
             ingress("login", "1", "/", json!({})),
             ingress("admin", "1", "/admin", json!({ALLOW: "a"})),
         ];
-        pair[0]["metadata"]["annotations"][CLOSED] = json!(changes(&pair)[0].1);
-        assert_eq!(changes(&pair), []);
-        assert_eq!(changes(&pair[..1]), [(&pair[0], None)]);
+        pair[0]["metadata"]["annotations"][CLOSED] = json!(changes(&pair, "5")[0].1);
+        assert_eq!(changes(&pair, "5"), []);
+        assert_eq!(changes(&pair[..1], "5"), [(&pair[0], None)]);
+    }
+
+    #[test]
+    fn what_takes_over_the_paths_of_a_rejected_ingress_is_closed() {
+        let with = |mut ingress: Value, pointer, value: &str| {
+            *ingress.pointer_mut(pointer).unwrap() = value.into();
+            ingress
+        };
+        let served = |mut ingress: Value| {
+            ingress["status"] = json!({"loadBalancer": {"ingress": [{"hostname": "a"}]}});
+            ingress
+        };
+        let admin = ingress(
+            "admin",
+            "2",
+            "/admin",
+            json!({ALLOW: "a", MERGEABLE: "minion"}),
+        );
+        let minion = served(ingress("login", "3", "/", json!({MERGEABLE: "minion"})));
+        let wildcard = with(
+            served(ingress("login", "3", "/", json!({}))),
+            "/spec/rules/0/host",
+            "*.example",
+        );
+        for open in [minion, wildcard] {
+            assert_eq!(closed(&[open.clone(), admin.clone()]), ["login"]);
+            let mut other_service = open.clone();
+            other_service["spec"]["rules"][0]["http"]["paths"][0]["backend"] =
+                json!({"service": {"name": "blog"}});
+            for pair in [
+                [open.clone(), served(admin.clone())],
+                [
+                    open.clone(),
+                    with(admin.clone(), "/metadata/creationTimestamp", "6"),
+                ],
+                [
+                    with(open.clone(), "/spec/rules/0/http/paths/0/path", "/api"),
+                    admin.clone(),
+                ],
+                [other_service, admin.clone()],
+            ] {
+                assert!(closed(&pair).is_empty(), "{pair:?}");
+            }
+        }
     }
 }
