@@ -1,6 +1,6 @@
 //! Finds `:path` in an HTTP/2 header block (RFC 7541) without decoding the rest. Pure.
 
-mod huffman;
+pub(crate) mod huffman;
 
 use std::ops::Range;
 
@@ -87,7 +87,7 @@ impl Literal<'_> {
 }
 
 /// Section 5.1. No index or length in a frame needs more than four further bytes.
-fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
+pub(crate) fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     let mask = (1 << prefix_bits) - 1;
     let mut value = usize::from(*rest.split_off_first()?) & mask;
     if value < mask {

@@ -25,6 +25,7 @@ pub mod observe;
 pub mod proxy_protocol;
 pub(crate) mod timers;
 
+pub mod http3;
 pub mod settings;
 pub mod tls;
 

@@ -111,6 +111,12 @@ fn pem_files() {
 }
 
 #[test]
+fn http3_streams() {
+    use router::http3::fuzz::stream;
+    replay("http3_stream", |data| drop(stream(data)), stream);
+}
+
+#[test]
 fn header_blocks() {
     let parse = |data: &[u8]| {
         router::hpack::fuzz(data);

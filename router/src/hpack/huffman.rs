@@ -49,7 +49,7 @@ static CODE: Code = {
 };
 
 /// Passes each decoded byte to `emit`. False if the input is not a valid encoding.
-pub(super) fn decode(input: &[u8], mut emit: impl FnMut(u8)) -> bool {
+pub(crate) fn decode(input: &[u8], mut emit: impl FnMut(u8)) -> bool {
     let mut input = input.iter();
     // The next `count` bits, from the highest down.
     let (mut bits, mut count) = (0u64, 0);
