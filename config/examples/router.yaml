@@ -12,6 +12,7 @@ https:
   addresses: ["0.0.0.0:443", "[::]:443"]
   minimum_tls: "1.2"      # or "1.3"; quoted, because it is a string
   http2: true
+  http3: true             # on the same ports, over UDP; default: false
 
 certificates:
   directory: certs        # required: NAME.crt and NAME.key pairs, or subdirectories from certbot, acme.sh or Kubernetes

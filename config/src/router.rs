@@ -142,6 +142,8 @@ pub struct HttpsListener {
     pub minimum_tls: TlsVersion,
     /// Whether HTTP/2 is offered by ALPN.
     pub http2: bool,
+    /// Whether the addresses also serve HTTP/3, over UDP.
+    pub http3: bool,
 }
 
 /// A TLS version the router can speak.

@@ -1,10 +1,11 @@
 //! The request path: a client's request in, an endpoint's answer out.
 //!
-//! `h1` and `h2` read clients' requests, and `stream` is one stream of the latter. `decide` says where a request goes.
+//! `h1`, `h2` and `h3` read clients' requests, and `stream` is one stream of the last two. `decide` says where a request goes.
 //! `exchange` forwards it between two `adapters`, one for the client's protocol and one for the endpoint's.
 
 mod abandoned;
 mod adapters;
+mod alt_svc;
 mod attempts;
 mod batch;
 mod cancellations;
@@ -18,6 +19,7 @@ mod failure;
 pub(crate) mod h1;
 pub(crate) mod h2;
 mod h2_request;
+pub(crate) mod h3;
 mod ids;
 mod linger;
 mod log;
@@ -30,6 +32,7 @@ mod send_buffer;
 mod stream;
 mod transfer;
 mod upgrade;
+pub(crate) mod upload_credit;
 mod verdict;
 mod window;
 

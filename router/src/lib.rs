@@ -26,6 +26,7 @@ pub mod proxy_protocol;
 pub(crate) mod timers;
 
 pub mod http3;
+pub(crate) mod quic;
 pub mod settings;
 pub mod tls;
 

@@ -5,6 +5,7 @@ mod ipv6;
 mod listener;
 mod overload;
 mod proxied;
+mod quic;
 mod redirect;
 mod refused_names;
 
@@ -13,4 +14,5 @@ pub(crate) use ipv6::fit_to_host;
 pub use listener::Neighbours;
 pub(crate) use listener::{bind, probe_clients, serve};
 pub(crate) use proxied::skip_header as skip_proxy_header;
+pub(crate) use quic::serve as serve_quic;
 pub(crate) use redirect::serve as serve_redirect;

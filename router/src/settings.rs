@@ -48,6 +48,15 @@ impl Settings {
         }
     }
 
+    /// Whether `peer` is a proxy or a CDN, whose clients cannot reach the router directly.
+    pub(crate) fn is_proxy(&self, peer: IpAddr) -> bool {
+        self.trusts(peer)
+            || self
+                .trusted_cdns
+                .iter()
+                .any(|it| it.addresses.contains(peer))
+    }
+
     /// Whether the forwarding headers of `peer` are kept.
     pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
         self.trusted_proxies

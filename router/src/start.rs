@@ -10,9 +10,12 @@
 mod admin_page;
 mod ending;
 mod listeners;
+mod process;
+mod quic;
 mod registry;
 mod registry_api;
 mod tickets;
+mod udp_sockets;
 mod upgrade;
 mod vital;
 mod watchdog;
@@ -74,9 +77,9 @@ pub fn run_as_successor(
     neighbours: Neighbours,
     logs: &Logs,
 ) -> anyhow::Result<bool> {
-    let (predecessor, sockets) =
-        Predecessor::connect().context("cannot get the listeners of the old process")?;
-    let (predecessor, listeners) = (Arc::new(predecessor), Listeners::new(neighbours, sockets)?);
+    let (predecessor, listeners) =
+        Predecessor::connect(neighbours).context("cannot get the listeners of the old process")?;
+    let predecessor = Arc::new(predecessor);
     serve(
         configuration,
         listeners,

@@ -17,6 +17,7 @@ mod directory;
 mod entry;
 mod error;
 mod policy;
+mod quic;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ pub use challenges::Challenges;
 pub use entry::CertEntry;
 pub use error::{CertificateErrors, FIRST_CERTIFICATE, Warning, WarningKind, help_for};
 pub use policy::TlsPolicy;
+pub(crate) use quic::QuicHandshake;
 pub use store::{CertificateStore, Earlier, First, LoadNotes, ReadPair, RefusedPair};
 pub use tickets::SharedTickets;
 pub use upstream::{ClientConfigs, Trust, UpstreamTls, UpstreamTlsError};

@@ -257,6 +257,8 @@ declare_mapping! {
         minimum_tls: TlsVersion = defaulted(choice(&[("1.2", TlsVersion::V1_2), ("1.3", TlsVersion::V1_3)]), json!("1.2")),
         /// Whether HTTP/2 is offered by ALPN.
         http2: bool = defaulted(Boolean, json!(true)),
+        /// Whether the addresses also serve HTTP/3. Open their UDP ports in your firewall.
+        http3: bool = defaulted(Boolean, json!(false)),
     }
 }
 
@@ -266,6 +268,7 @@ impl From<ReadHttps> for HttpsListener {
             addresses: values(read.addresses),
             minimum_tls: read.minimum_tls,
             http2: read.http2,
+            http3: read.http3,
         }
     }
 }
@@ -463,7 +466,7 @@ size(8 << 20, 1 << 40),
 );
         let h2_streams = f.defaulted(
             "h2_streams",
-            "Concurrent streams that a client may open on one HTTP/2 connection.",
+            "Concurrent streams that a client may open on one HTTP/2 or HTTP/3 connection.",
             count(10_000),
             json!(128),
         );

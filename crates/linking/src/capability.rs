@@ -32,6 +32,8 @@ pub enum Capability {
     Replication,
     /// The agent closes Ingresses that would bypass a protection.
     IngressGuard,
+    /// The router has the setting `https.http3`.
+    Http3,
 }
 
 impl Capability {
@@ -51,6 +53,7 @@ impl Capability {
             Self::Unbind => "unbind",
             Self::Replication => "replication",
             Self::IngressGuard => "ingress-guard",
+            Self::Http3 => "http3",
         }
     }
 }

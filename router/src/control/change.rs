@@ -14,6 +14,7 @@ pub(super) fn needs_restart(started: &RouterConfig, now: &RouterConfig) -> Vec<&
             "https.addresses",
             started.https.addresses != now.https.addresses,
         ),
+        ("https.http3", started.https.http3 != now.https.http3),
         ("workers", started.workers != now.workers),
         ("admin", started.admin != now.admin),
         ("readiness", started.readiness != now.readiness),

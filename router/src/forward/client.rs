@@ -1,5 +1,6 @@
 //! What is known of a client's connection, for all of its requests.
 
+use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ pub(crate) struct Client {
     pub(crate) tls: Tls,
     /// The endpoint connection that it has logged in on.
     pub(crate) private: PrivateSlot,
+    /// Whether it can reach the UDP port, and has not been told so on this connection.
+    pub(crate) needs_alt_svc: Cell<bool>,
 }
 
 impl Client {

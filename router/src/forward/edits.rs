@@ -10,12 +10,22 @@ use super::ids::Ids;
 use crate::http1::rewrite::FieldSink;
 
 const HSTS: &str = "strict-transport-security";
+const ALT_SVC: &str = "alt-svc";
 
 /// What is changed in the heads of one request and its response.
 #[derive(Clone, Default)]
 pub(crate) struct Edits {
     pub(crate) ids: Option<Rc<Ids>>,
     pub(crate) policy: RoutePolicy,
+    pub(crate) alt_svc: Option<AltSvc>,
+}
+
+/// What replaces an endpoint's `Alt-Svc`.
+#[derive(Clone, Copy)]
+pub(crate) enum AltSvc {
+    Remove,
+    /// HTTP/3 on this port.
+    Advertise(u16),
 }
 
 /// Which head is changed.
@@ -86,7 +96,17 @@ impl Edits {
 
     fn of(&self, message: Message) -> Changes<'_> {
         let hsts = self.policy.hsts.filter(|_| message != Message::Request);
+        let rules = self.policy.response_headers.as_ref();
+        // A route's own rule for the header wins.
+        let alt_svc = self
+            .alt_svc
+            .filter(|_| !rules.is_some_and(|it| it.removed().any(|name| name == ALT_SVC)));
         Changes {
+            removes_alt_svc: alt_svc.is_some(),
+            alt_svc: match alt_svc {
+                Some(AltSvc::Advertise(port)) => Some(format!("h3=\":{port}\"; ma=86400")),
+                _ => None,
+            },
             ids: self.ids.as_deref().filter(|_| message != Message::Switch),
             rules: match message {
                 Message::Request => self.policy.request_headers.as_ref(),
@@ -104,6 +124,8 @@ struct Changes<'a> {
     ids: Option<&'a Ids>,
     rules: Option<&'a HeaderRules>,
     hsts: Option<String>,
+    removes_alt_svc: bool,
+    alt_svc: Option<String>,
 }
 
 impl Changes<'_> {
@@ -133,12 +155,15 @@ impl Changes<'_> {
         let rules = self.rules.into_iter().flat_map(HeaderRules::added);
         ids.chain(rules)
             .chain(self.hsts.as_deref().map(|it| (HSTS, it)))
+            .chain(self.alt_svc.as_deref().map(|it| (ALT_SVC, it)))
     }
 
     fn removed(&self) -> impl Iterator<Item = &str> {
         let ids = self.ids.into_iter().flat_map(Ids::removed);
         let rules = self.rules.into_iter().flat_map(HeaderRules::removed);
-        ids.chain(rules).chain(self.hsts.as_ref().map(|_| HSTS))
+        ids.chain(rules)
+            .chain(self.hsts.as_ref().map(|_| HSTS))
+            .chain(self.removes_alt_svc.then_some(ALT_SVC))
     }
 
     /// An underscore counts as a hyphen, as it does for the forwarding fields.
@@ -172,8 +197,8 @@ mod tests {
         ] {
             let options = json!({"hsts": "1m", "response_headers": {"remove": [removed]}});
             let edits = Edits {
-                ids: None,
                 policy: RoutePolicy::from_json(&options).unwrap(),
+                ..Edits::default()
             };
             let text = |value| format!("HTTP/1.1 200 OK\r\n{HSTS}: {value}\r\n\r\n");
             let (mut head, mut map) = (BytesMut::from(&*text(sent)), HeaderMap::new());
@@ -192,7 +217,7 @@ mod tests {
             value in "[!-~]([ -~]{0,9}[!-~])?",
         ) {
             let options = json!({"hsts": "1m", "response_headers": {"set": {"A-a": value}, "remove": ["b-B"]}});
-            let edits = Edits { ids: None, policy: RoutePolicy::from_json(&options).unwrap() };
+            let edits = Edits { policy: RoutePolicy::from_json(&options).unwrap(), ..Edits::default() };
             let (mut head, mut map) = (BytesMut::from("HTTP/1.1 200 OK\r\n"), HeaderMap::new());
             let mut expected = (head.clone(), map.clone());
             let mut expect = |name: &str, value: &str| {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use self::pump::Pump;
 use self::request_body::RequestBody;
+use super::alt_svc;
 use super::attempts::{Attempts, Reached};
 use super::failure::Failure;
 use super::log::Transaction;
@@ -361,7 +362,8 @@ impl<'a, C: Downstream> Exchange<'a, C> {
                 if skips_informational && head.status() < 200 {
                     return Ok(());
                 }
-                self.client.send_head(head, edits)
+                let advertising = alt_svc::edits(self.request, head, edits);
+                self.client.send_head(head, advertising.as_ref().or(edits))
             });
             let Poll::Ready(status) = polled? else {
                 self.download.flush(self.client, cx);

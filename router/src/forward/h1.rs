@@ -289,7 +289,13 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let plan = Plan {
             facts: Facts {
                 may_switch: upgrade.is_some(),
-                ..Facts::new(&method, request.all_fields(), request.framing, address)
+                ..Facts::new(
+                    &method,
+                    request.all_fields(),
+                    request.framing,
+                    address,
+                    request.host.port,
+                )
             },
             version: request.version,
             persistent: request.persistent,

@@ -19,12 +19,11 @@ use super::client::Client;
 use super::coalesce::{Coalesced, Flusher, coalesce};
 use super::linger::linger;
 use super::log::Transaction;
+use super::peer::ClientStream as _;
 use super::raw_paths::{RawPaths, Replacing};
-use super::respond::Answer;
 use super::send_buffer::{Payload, SHARED_BYTES, SendBuffer};
 use super::stream;
 use super::window::{self, Next, Window};
-use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
 use crate::upstream::Upload;
@@ -316,12 +315,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
     /// Counts and logs a request that h2 rejected by itself; what it asked for is not known.
     #[cold]
     fn log_rejection(&self, reason: &'static str) {
-        let mut log = Transaction::begin(ClientProtocol::Http2);
-        if self.worker.settings().access_log {
-            log.asked(&self.client, RequestLine::default());
-        }
-        log.answered(&self.worker, Answer::new(400, reason), 0);
-        log.end(&self.worker);
+        Transaction::rejected(ClientProtocol::Http2, &self.client, &self.worker, reason);
     }
 
     /// Lets the client send further ahead, where its line is long and endpoints keep up.

@@ -1,5 +1,5 @@
-//! What a request of HTTP/2 says, checked. RFC 9113, section 8 says what it may look like; what the
-//! h2 crate does not refuse itself is refused here, since an endpoint reads it as HTTP/1.1.
+//! What a request of HTTP/2 or HTTP/3 says, checked. RFC 9113, section 8 says what it may look like; what the
+//! h2 crate and `http3` do not refuse themselves is refused here, since an endpoint reads it as HTTP/1.1.
 
 use bytes::BytesMut;
 use http::header::{EXPECT, HOST, USER_AGENT};
@@ -67,7 +67,7 @@ pub(crate) fn framing(parts: &Parts, has_ended: bool) -> Result<Framing, Answer>
     let length = declared_length(fields(&parts.headers))
         .map_err(|refusal| Answer::new(refusal.status(), refusal.reason()))?;
     Ok(match length {
-        // h2 resets a stream whose body is not as long as this says.
+        // The adapter resets a stream whose body is not as long as this says.
         Some(length) => Framing::Length(length),
         None if has_ended => Framing::None,
         None => Framing::Chunked,

@@ -54,6 +54,28 @@ impl Transaction {
         }
     }
 
+    /// Begins a request whose head is unknown, because it was rejected.
+    #[cold]
+    pub(super) fn unreadable(protocol: ClientProtocol, client: &Client, worker: &Worker) -> Self {
+        let mut log = Self::begin(protocol);
+        if worker.settings().access_log {
+            log.asked(client, RequestLine::default());
+        }
+        log
+    }
+
+    /// Counts and logs a stream or a connection that was rejected without a response.
+    pub(super) fn rejected(
+        protocol: ClientProtocol,
+        client: &Client,
+        worker: &Worker,
+        reason: &'static str,
+    ) {
+        let mut log = Self::unreadable(protocol, client, worker);
+        log.answered(worker, Answer::new(400, reason), 0);
+        log.end(worker);
+    }
+
     /// What the client asked for, if requests are logged.
     pub(crate) fn asked(&mut self, client: &Client, line: RequestLine<'_>) {
         let record = Record::new(

@@ -7,17 +7,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::response::Parts;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, Response};
 
 use super::attempts::{Attempts, Reached};
 use super::client::Client;
 use super::edits::Edits;
 use super::failure::Failure;
+use super::h2_request::fields;
 use super::policy::RequestSettings;
 use super::respond::Answer;
 use crate::http1::head::Framing;
 use crate::http1::response::{RequestKind, ResponseFraming, ResponseHead};
-use crate::http1::rewrite;
+use crate::http1::rewrite::{self, FieldSink};
+use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
 use crate::upstream::{Active, Gate, authenticates_connection};
 use crate::worker::Worker;
@@ -46,6 +48,8 @@ pub(super) struct Facts {
     pub(super) authenticates_connection: bool,
     /// The client's address, also behind a CDN.
     pub(super) address: IpAddr,
+    /// The port in the request's URL.
+    pub(super) port: Option<u16>,
 }
 
 /// One side of an exchange. It is the source of one body and the receiver of the other.
@@ -85,6 +89,23 @@ pub(super) trait Downstream: Peer {
 
     /// Discards the request body. Some clients read nothing until they have sent all of it.
     fn discard_body(&mut self, cx: &mut Context<'_>);
+}
+
+/// A stream of HTTP/2 or HTTP/3.
+pub(super) trait ClientStream: Downstream {
+    const PROTOCOL: ClientProtocol;
+
+    /// Whether nothing more of the request is to be read.
+    fn is_request_complete(&self) -> bool;
+
+    /// Notes the length that the request has announced.
+    fn expect_length(&mut self, _: u64) {}
+
+    /// Queues one of the router's own responses.
+    fn answer(&mut self, head: Response<()>, body: Bytes);
+
+    /// Tells the client that its response is incomplete.
+    fn abort(&mut self, failure: &Failure, worker: &Worker);
 }
 
 /// The endpoint's side of one attempt.
@@ -168,6 +189,7 @@ impl Facts {
         fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         framing: Framing,
         address: IpAddr,
+        port: Option<u16>,
     ) -> Self {
         Self {
             framing,
@@ -180,6 +202,7 @@ impl Facts {
             is_grpc: false,
             authenticates_connection: authenticates_connection(fields),
             address,
+            port,
         }
     }
 }
@@ -189,6 +212,27 @@ impl Head<'_> {
         match self {
             Self::Http1(head) => head.status,
             Self::Http2 { parts, .. } => parts.status.as_u16(),
+        }
+    }
+
+    /// Writes the fields that a client of HTTP/2 or HTTP/3 gets.
+    #[inline]
+    pub(super) fn write_fields(self, sink: &mut impl FieldSink) {
+        match self {
+            Self::Http1(head) => rewrite::response_fields(head.end_to_end_fields(), sink),
+            Self::Http2 { parts, .. } => rewrite::response_fields(fields(&parts.headers), sink),
+        }
+    }
+
+    /// Whether neither data nor trailers follow a final head.
+    #[inline]
+    pub(super) fn ends_response(self) -> bool {
+        match self {
+            Self::Http1(head) => matches!(
+                head.framing,
+                ResponseFraming::None | ResponseFraming::Length(0)
+            ),
+            Self::Http2 { has_ended, .. } => has_ended,
         }
     }
 

@@ -2,13 +2,16 @@
 
 use bytes::{Bytes, BytesMut};
 use config::router::ErrorPage;
-use http::StatusCode;
+use http::header::{self, CONTENT_LENGTH, CONTENT_TYPE, DATE};
+use http::{HeaderValue, Response, StatusCode};
 
+use super::edits::{Edits, Message};
 use crate::error_pages::ErrorPages;
 use crate::limits::Limit;
+use crate::worker::Worker;
 
 /// Seconds after which a client that was over a limit may try again: a rate refills within one.
-pub(super) const RETRY_AFTER: &str = "1";
+const RETRY_AFTER: &str = "1";
 
 /// An answer of the router's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +42,35 @@ impl Answer {
                 format!("{} {}\n", self.status, phrase(self.status)).into(),
             ),
         }
+    }
+
+    /// Its head and body for HTTP/2 and HTTP/3.
+    pub(super) fn to_response(
+        self,
+        worker: &Worker,
+        edits: Option<&Edits>,
+    ) -> (Response<()>, Bytes) {
+        let (content_type, body) = self.body(&worker.settings().error_pages);
+        let mut response = Response::new(());
+        *response.status_mut() =
+            StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        let headers = response.headers_mut();
+        if let Ok(date) = HeaderValue::from_str(&worker.date()) {
+            headers.insert(DATE, date);
+        }
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(CONTENT_LENGTH, body.len().into());
+        if worker.settings().error_pages.get(self.status).is_some() {
+            let (name, value) = ErrorPage::HEADER;
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        if self.limited {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER));
+        }
+        if let Some(edits) = edits {
+            edits.apply_to_map(Message::Error, headers);
+        }
+        (response, body)
     }
 
     /// Writes the answer as HTTP/1.1. A client that asked by HEAD gets no body.

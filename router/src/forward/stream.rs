@@ -1,13 +1,12 @@
-//! One stream of a client of HTTP/2: decided, forwarded, answered.
+//! One stream of a client of HTTP/2 or HTTP/3: decided, forwarded, answered.
 
 use std::task::{Context, Waker};
 
 use bytes::BytesMut;
 use config::route::UpstreamProtocol;
-use h2::Reason;
 use http::request::Parts;
 
-use super::adapters::{Http1Endpoint, Http2Client, Http2Endpoint, http2_endpoint};
+use super::adapters::{Http1Endpoint, Http2Endpoint, http2_endpoint};
 use super::client::Client;
 use super::decide::decide;
 use super::edits::Message;
@@ -15,44 +14,46 @@ use super::exchange::{Exchange, Failed};
 use super::failure::Failure;
 use super::h2_request::{authority, fields, framing, path, request_line, write_head};
 use super::log::Transaction;
-use super::peer::{Downstream, Facts, Request};
+use super::peer::{ClientStream, Facts, Request};
 use super::policy;
+use super::respond::Answer;
 use crate::http1::head::Framing;
-use crate::observe::metrics::ClientProtocol;
 use crate::worker::Worker;
 
 /// Room for a usual request head.
 const HEAD_BYTES: usize = 1024;
 
 /// Serves one stream.
-pub(super) async fn serve(
+pub(super) async fn serve<S: ClientStream>(
     parts: &Parts,
-    stream: &mut Http2Client<'_>,
+    stream: &mut S,
     client: &Client,
     worker: &Worker,
 ) {
-    let mut log = Transaction::begin(ClientProtocol::Http2);
+    let mut log = Transaction::begin(S::PROTOCOL);
     match forward(parts, stream, client, worker, &mut log).await {
         Ok(()) => {}
-        Err(Failed::Answer(answer)) => {
-            let bytes = stream.answer(answer, worker, log.edits.as_deref());
-            log.answered(worker, answer, bytes);
-        }
-        Err(Failed::Abort(failure)) => {
-            worker.metrics.h2_streams_reset.increment();
-            stream.reset(match failure {
-                // gRPC reports this as RESOURCE_EXHAUSTED.
-                Failure::Reclaimed | Failure::BODY_TOO_LARGE => Reason::ENHANCE_YOUR_CALM,
-                _ => Reason::INTERNAL_ERROR,
-            });
-        }
+        Err(Failed::Answer(answer)) => respond(answer, stream, worker, &mut log),
+        Err(Failed::Abort(failure)) => stream.abort(&failure, worker),
     }
     log.end(worker);
 }
 
+/// Sends one of the router's own responses.
+pub(super) fn respond(
+    answer: Answer,
+    stream: &mut impl ClientStream,
+    worker: &Worker,
+    log: &mut Transaction,
+) {
+    let (head, body) = answer.to_response(worker, log.edits.as_deref());
+    log.answered(worker, answer, body.len());
+    stream.answer(head, body);
+}
+
 async fn forward(
     parts: &Parts,
-    stream: &mut Http2Client<'_>,
+    stream: &mut impl ClientStream,
     client: &Client,
     worker: &Worker,
     log: &mut Transaction,
@@ -67,7 +68,7 @@ async fn forward(
     let authority = authority(parts)?;
     let framing = framing(parts, stream.is_request_complete())?;
     if let Framing::Length(length) = framing {
-        stream.remaining = Some(length);
+        stream.expect_length(length);
     }
     let path = path(parts)?;
     let address = log.client_address(&settings, client, fields(&parts.headers))?;
@@ -90,7 +91,13 @@ async fn forward(
         gate: &gate,
         settings,
         timer: &worker.timers.timer(),
-        facts: Facts::new(&parts.method, fields(&parts.headers), framing, address),
+        facts: Facts::new(
+            &parts.method,
+            fields(&parts.headers),
+            framing,
+            address,
+            authority.port,
+        ),
     };
     let forwarding = client.forwarding(address, authority.text);
     if upstream.protocol == UpstreamProtocol::Http2

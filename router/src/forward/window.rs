@@ -25,7 +25,7 @@ const MOST: u32 = 4 * 1024 * 1024;
 /// needs none.
 const FASTEST: f64 = 125e6;
 /// Bytes that one worker lends to all of its clients together.
-const MOST_LENT: usize = 64 * 1024 * 1024;
+pub(super) const MOST_LENT: usize = 64 * 1024 * 1024;
 
 /// The window that all streams of one connection have.
 pub(super) struct Window {

@@ -1,5 +1,6 @@
 //! The HTTPS listener: passthrough, or a handshake and then the protocol that ALPN chose.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -14,6 +15,7 @@ use crate::forward::{self, Batched, Client};
 use crate::host::Host;
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::Handshake;
+use crate::route::RouteTarget;
 use crate::timers::Timer;
 use crate::tls::{AcceptError, Hello, accept};
 use crate::worker::{ClientSocket, Worker};
@@ -44,11 +46,9 @@ async fn establish(
     timer.set(worker.snapshot().settings.timeouts.handshake);
     let hello = step(Hello::read(&mut tcp), peer, &timer, &worker).await?;
     let passthrough = hello.with_server_name(|name| {
-        let snapshot = worker.snapshot();
-        let target = snapshot.route(&Host::parse(name).ok()?)?;
-        tcp.charge_to(&worker.pools.gate(&target.upstream).account);
+        let target = charge_to_name(&tcp, name, &worker)?;
         let is_passthrough = target.upstream.protocol.is_passthrough();
-        is_passthrough.then(|| (Arc::clone(target), name.into()))
+        is_passthrough.then(|| (target, name.into()))
     });
     if let Some((target, name)) = passthrough {
         let hello = hello.bytes;
@@ -92,6 +92,7 @@ async fn establish(
         trusted: worker.snapshot().settings.trusts(peer.ip()),
         tls,
         private: Default::default(),
+        needs_alt_svc: Cell::new(local.is_none() && !worker.settings().is_proxy(peer.ip())),
     };
     let stream = Batched::new(accepted.stream);
     Some(if accepted.http2 {
@@ -101,8 +102,19 @@ async fn establish(
     })
 }
 
+/// Lets the tenant of a server name pay for the connection. Returns the name's route.
+pub(super) fn charge_to_name(
+    socket: &ClientSocket,
+    name: &str,
+    worker: &Worker,
+) -> Option<Arc<RouteTarget>> {
+    let target = Arc::clone(worker.snapshot().route(&Host::parse(name).ok()?)?);
+    socket.charge_to(&worker.pools.gate(&target.upstream).account);
+    Some(target)
+}
+
 /// Runs a step of the handshake until the timeout or an eviction, and reports a failure.
-async fn step<T>(
+pub(super) async fn step<T>(
     step: impl Future<Output = Result<T, AcceptError>>,
     peer: SocketAddr,
     timer: &Timer,

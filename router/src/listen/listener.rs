@@ -126,7 +126,7 @@ pub(crate) async fn serve<F>(
                 if !make_room(&worker, &mut warnings).await {
                     continue;
                 }
-                let (socket, open) = worker.open_connection(stream, kind);
+                let (socket, open) = worker.open_connection(Some(stream), kind);
                 let served = handle(socket, peer, Rc::clone(&worker));
                 tokio::task::spawn_local(async move {
                     served.await;

@@ -86,6 +86,8 @@ labels! {
         Http1 = "h1",
         /// HTTP/2.
         Http2 = "h2",
+        /// HTTP/3.
+        Http3 = "h3",
         /// TLS that is relayed to the endpoint; a connection counts as a request.
         Passthrough = "passthrough",
     }
@@ -133,6 +135,8 @@ declare_metrics! {
         handshakes: [Counter; Handshake::ALL.len()],
         /// Completed TLS handshakes that resumed a session.
         pub handshakes_resumed: Counter = router_tls_handshakes_resumed_total,
+        /// QUIC clients that had to prove their address first, because many handshakes were open or limits.connections was reached.
+        pub quic_retries: Counter = router_quic_retries_total,
         /// By protocol, then by status class; index 0 is a status outside of 100 to 599.
         requests: [[Counter; 6]; ClientProtocol::ALL.len()],
         /// From a request's first byte to its answer's last.

@@ -5,15 +5,18 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use daemon::page;
 
+use super::udp_sockets::UdpSockets;
 use crate::listen::{self, Neighbours};
 
 /// The sockets that this process bound or inherited.
 pub(super) struct Listeners {
     neighbours: Neighbours,
+    /// They stay open until the process exits.
+    pub(super) udp: Arc<UdpSockets>,
     /// `None` once closed.
     held: Mutex<Option<BTreeMap<SocketAddr, Held>>>,
 }
@@ -33,7 +36,11 @@ impl Listeners {
             held.entry(address).or_default().sockets.push(socket);
         }
         let held = Mutex::new(Some(held));
-        Ok(Self { neighbours, held })
+        Ok(Self {
+            neighbours,
+            udp: Arc::default(),
+            held,
+        })
     }
 
     pub(super) fn neighbours(&self) -> Neighbours {
@@ -61,6 +68,7 @@ impl Listeners {
 
     /// Closes inherited sockets whose address is no longer configured.
     pub(super) fn close_unused(&self) {
+        self.udp.close_unused();
         if let Some(held) = &mut *self.lock() {
             held.retain(|_, it| it.used);
         }

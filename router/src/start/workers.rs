@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::listeners::Listeners;
+use super::quic::Quic;
 use super::vital::Vital;
 use super::watchdog::Heartbeat;
 use crate::limits::{Budget, buffers};
@@ -132,6 +133,8 @@ pub(super) fn start(
     };
     let http = bind_all(&config.http.addresses)?;
     let https = bind_all(&config.https.addresses)?;
+    let quic = Quic::bind(config, count, &listeners.udp)
+        .map_err(|(address, error)| StartError::Listen { address, error })?;
     let (drain, orders) = watch::channel(None);
     let heartbeats: Vec<_> = (0..count).map(|_| Heartbeat::default()).collect();
     let mut threads = Vec::with_capacity(count);
@@ -140,7 +143,7 @@ pub(super) fn start(
         let shard = metrics.add_shard();
         let budget = Arc::clone(&budget);
         let log = log.clone();
-        let orders = orders.clone();
+        let (orders, quic) = (orders.clone(), quic.clone());
         let (heartbeat, vital) = (Arc::clone(&heartbeats[index]), vital.clone());
         let thread = std::thread::Builder::new()
             .name(format!("worker-{index}"))
@@ -154,6 +157,9 @@ pub(super) fn start(
                 // Any odd start will do, as long as workers do not choose alike.
                 let seed = (index as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
                 let worker = Rc::new(Worker::new(published, shard, budget, logger, seed));
+                if let Some(quic) = quic {
+                    quic.spawn(&runtime, &worker, index);
+                }
                 run(&runtime, worker, http, https, orders, &heartbeat)?;
                 part.finish();
                 Ok(())

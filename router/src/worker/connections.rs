@@ -58,7 +58,9 @@ impl Entry {
                 account.count_drop(Dropped::Transfer);
                 return self.socket.reset();
             }
-            buffers::shrink_unsent(&*self.socket.tcp());
+            if let Some(tcp) = self.socket.tcp_if_any() {
+                buffers::shrink_unsent(&*tcp);
+            }
         }
         self.charge = Some(charge);
     }
@@ -69,7 +71,10 @@ impl Entry {
         if self.socket.is_spare() && self.socket.has_unsent() {
             return Some(since_sent);
         }
-        let since_received = TcpInfo::of(&*self.socket.tcp())?.last_data_recv;
+        let since_received = match self.socket.tcp_if_any() {
+            Some(tcp) => TcpInfo::of(&*tcp)?.last_data_recv,
+            None => u32::MAX,
+        };
         let unchanged = Duration::from_millis((now - self.changed_at).min(since_received.into()));
         // Halved, so that a blocked request ends by itself first. What remains is data behind a silent watch, for example.
         (self.queued > READ_BYTES).then_some(since_sent.min(unchanged) / 2)
@@ -202,7 +207,7 @@ mod tests {
             let tcp = TcpStream::connect(listener.local_addr().unwrap())
                 .await
                 .unwrap();
-            let socket = ClientSocket::new(tcp, timers.timer(), account);
+            let socket = ClientSocket::new(Some(tcp), timers.timer(), account);
             clients.insert(socket.clone());
             mark(&socket.timer());
             socket
@@ -230,7 +235,7 @@ mod tests {
                 .await
                 .unwrap();
             let socket = ClientSocket::new(
-                tcp,
+                Some(tcp),
                 timers.timer(),
                 if index == 0 { &small } else { &large },
             );

@@ -26,8 +26,10 @@ pub(crate) struct Worker {
     pub(crate) metrics: Arc<Shard>,
     pub(crate) log: RefCell<Logger>,
     pub(crate) buffers: Buffers,
+    /// Whether it has a UDP socket, so that clients are told of HTTP/3.
+    pub(crate) serves_http3: Cell<bool>,
+    pub(crate) published: Arc<ArcSwap<Snapshot>>,
 
-    published: Arc<ArcSwap<Snapshot>>,
     /// The snapshot in use. Counted per worker, so that no request touches a shared counter.
     snapshot: RefCell<SnapshotRef>,
     /// A copy of its settings, which a request can keep without keeping all routes.
@@ -71,7 +73,7 @@ impl Worker {
             metrics,
             log: RefCell::new(log),
             buffers: Buffers::default(),
-
+            serves_http3: Cell::new(false),
             published,
             settings: RefCell::new(Rc::new(Settings::clone(&snapshot.settings))),
             budget,
@@ -141,9 +143,10 @@ impl Worker {
         self.clients.borrow().len()
     }
 
+    /// Without `tcp`, it is a QUIC connection.
     pub(crate) fn open_connection(
         self: &Rc<Self>,
-        tcp: TcpStream,
+        tcp: Option<TcpStream>,
         kind: Listener,
     ) -> (ClientSocket, OpenConnection) {
         let socket = ClientSocket::new(tcp, self.timers.timer(), self.pools.anonymous());

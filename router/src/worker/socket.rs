@@ -23,7 +23,7 @@ pub(super) const MAX_ORPHANED: usize = 16 * 1024;
 pub(crate) struct ClientSocket(Rc<State>);
 
 struct State {
-    tcp: RefCell<TcpStream>,
+    transport: Transport,
     timer: Rc<Timer>,
     account: RefCell<Rc<Account>>,
     requests: Cell<u32>,
@@ -41,14 +41,23 @@ struct State {
     is_batch_full: Cell<bool>,
 }
 
+enum Transport {
+    Tcp(RefCell<TcpStream>),
+    /// Its task reports what the kernel would know: when the client last accepted data, by the worker's clock.
+    Quic(Cell<u64>),
+}
+
 /// Counts an admitted request on its connection until dropped.
 pub(crate) struct Serving(Rc<State>);
 
 impl ClientSocket {
-    pub(super) fn new(tcp: TcpStream, timer: Timer, account: &Rc<Account>) -> Self {
+    pub(super) fn new(tcp: Option<TcpStream>, timer: Timer, account: &Rc<Account>) -> Self {
         timer.mark_new();
         Self(Rc::new(State {
-            tcp: RefCell::new(tcp),
+            transport: match tcp {
+                Some(tcp) => Transport::Tcp(tcp.into()),
+                None => Transport::Quic(timer.now().into()),
+            },
             timer: Rc::new(timer),
             account: RefCell::new(Rc::clone(account)),
             requests: Cell::new(0),
@@ -66,7 +75,24 @@ impl ClientSocket {
 
     /// It must not be held across a wait.
     pub(crate) fn tcp(&self) -> RefMut<'_, TcpStream> {
-        self.0.tcp.borrow_mut()
+        self.tcp_if_any()
+            .expect("only the code for TCP clients calls this")
+    }
+
+    /// `None` for a QUIC connection.
+    pub(super) fn tcp_if_any(&self) -> Option<RefMut<'_, TcpStream>> {
+        match &self.0.transport {
+            Transport::Tcp(tcp) => Some(tcp.borrow_mut()),
+            Transport::Quic(_) => None,
+        }
+    }
+
+    /// Updates the measurements of a QUIC connection.
+    pub(crate) fn report(&self, unacknowledged_bytes: usize, accepted_at: u64) {
+        if let Transport::Quic(last) = &self.0.transport {
+            last.set(accepted_at);
+            self.0.framed.set(unacknowledged_bytes);
+        }
     }
 
     /// The connection's timer in every phase.
@@ -96,8 +122,10 @@ impl ClientSocket {
 
     /// What waits in the kernel, and above it on behalf of no request.
     pub(super) fn queued_bytes(&self) -> usize {
-        let in_kernel = buffers::queued_bytes(&*self.tcp()).saturating_sub(self.0.exempt.get());
-        in_kernel + self.0.encrypted.get() + self.0.framed.get()
+        let in_kernel = self
+            .tcp_if_any()
+            .map_or(0, |it| buffers::queued_bytes(&*it));
+        in_kernel.saturating_sub(self.0.exempt.get()) + self.0.encrypted.get() + self.0.framed.get()
     }
 
     /// Leaves out so many bytes, which are charged elsewhere.
@@ -132,7 +160,10 @@ impl ClientSocket {
 
     /// How long ago the client last accepted data.
     pub(crate) fn idle_time(&self) -> Option<Duration> {
-        buffers::idle_time(&*self.tcp())
+        match &self.0.transport {
+            Transport::Tcp(tcp) => buffers::idle_time(&*tcp.borrow()),
+            Transport::Quic(last) => Some(Duration::from_millis(self.0.timer.now() - last.get())),
+        }
     }
 
     /// Whether the worker has ended it.
@@ -190,15 +221,19 @@ impl ClientSocket {
     pub(super) fn reset(&self) {
         self.0.is_reset.set(true);
         self.discard_on_close();
-        // Wakes whoever waits for the socket.
-        let _ = SockRef::from(&*self.tcp()).shutdown(Shutdown::Both);
+        if let Some(tcp) = self.tcp_if_any() {
+            // Wakes whoever waits for the socket.
+            let _ = SockRef::from(&*tcp).shutdown(Shutdown::Both);
+        }
         self.0.timer.evict();
     }
 
     /// Otherwise the kernel keeps unsent bytes after the close, and no tenant pays for them.
     pub(crate) fn discard_on_close(&self) {
         self.0.is_discarded.set(true);
-        let _ = SockRef::from(&*self.tcp()).set_linger(Some(Duration::ZERO));
+        if let Some(tcp) = self.tcp_if_any() {
+            let _ = SockRef::from(&*tcp).set_linger(Some(Duration::ZERO));
+        }
     }
 }
 

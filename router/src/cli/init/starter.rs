@@ -32,11 +32,11 @@ pub(super) fn write(
 fn router(is_root: bool) -> String {
     // Others can use neither the usual ports nor /var/lib.
     let (listeners, state) = if is_root {
-        ("", "/var/lib/gatehouse/router")
+        ("https: {http3: true}\n", "/var/lib/gatehouse/router")
     } else {
         let listeners = "\
 http: {addresses: [\"127.0.0.1:8080\"], https_port: 8443}
-https: {addresses: [\"127.0.0.1:8443\"]}
+https: {addresses: [\"127.0.0.1:8443\"], http3: true}
 ";
         (listeners, "state")
     };

@@ -5,23 +5,22 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use config::router::ErrorPage;
+use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE, RETRY_AFTER};
+use http::header::CONTENT_LENGTH;
 use http::request::Parts;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{Method, Response, StatusCode};
 
 use crate::forward::abandoned::{Answered, Answering};
 use crate::forward::coalesce::FRAME_PAYLOAD;
 use crate::forward::edits::{Edits, Message};
 use crate::forward::failure::Failure;
 use crate::forward::h2_request::fields;
-use crate::forward::peer::{Closed, Downstream, Head, Peer, Piece, Trailers};
-use crate::forward::respond::{self, Answer};
+use crate::forward::peer::{ClientStream, Closed, Downstream, Head, Peer, Piece, Trailers};
 use crate::forward::send_buffer::{Payload, SendBuffer, StreamQueue};
-use crate::http1::response::ResponseFraming;
-use crate::http1::{is_forbidden_in_trailers, rewrite};
+use crate::http1::is_forbidden_in_trailers;
+use crate::observe::metrics::ClientProtocol;
 use crate::upstream::Upload;
 use crate::worker::Worker;
 
@@ -32,7 +31,7 @@ pub(in crate::forward) struct Http2Client<'a> {
     /// Absent if the request ended with its head.
     body: Option<Upload>,
     /// Bytes of the body that are still to come, if their number was announced.
-    pub(in crate::forward) remaining: Option<u64>,
+    remaining: Option<u64>,
     respond: SendResponse<Payload>,
     /// Present once the final head has been sent.
     out: Option<SendStream<Payload>>,
@@ -71,11 +70,6 @@ impl<'a> Http2Client<'a> {
         }
     }
 
-    /// Whether nothing more of the request is to be read.
-    pub(in crate::forward) fn is_request_complete(&self) -> bool {
-        self.body.as_ref().is_none_or(Upload::is_end_stream)
-    }
-
     pub(in crate::forward) fn has_responded(&self) -> bool {
         self.out.is_some()
     }
@@ -91,44 +85,6 @@ impl<'a> Http2Client<'a> {
         Ok(())
     }
 
-    /// Answers in the router's own name; how many bytes that is.
-    pub(in crate::forward) fn answer(
-        &mut self,
-        answer: Answer,
-        worker: &Worker,
-        edits: Option<&Edits>,
-    ) -> usize {
-        let (content_type, body) = answer.body(&worker.settings().error_pages);
-        let mut response = Response::new(());
-        *response.status_mut() =
-            StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        let headers = response.headers_mut();
-        if let Ok(date) = HeaderValue::from_str(&worker.date()) {
-            headers.insert(DATE, date);
-        }
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        headers.insert(CONTENT_LENGTH, body.len().into());
-        if worker.settings().error_pages.get(answer.status).is_some() {
-            let (name, value) = ErrorPage::HEADER;
-            headers.insert(name, HeaderValue::from_static(value));
-        }
-        if answer.limited {
-            headers.insert(RETRY_AFTER, HeaderValue::from_static(respond::RETRY_AFTER));
-        }
-        if let Some(edits) = edits {
-            edits.apply_to_map(Message::Error, headers);
-        }
-        let length = body.len();
-        // A client that has gone needs no answer.
-        if self.begin(response, self.is_head_only).is_ok()
-            && !self.has_ended
-            && let Some(out) = &mut self.out
-        {
-            let _ = out.send_data(self.buffer.payload(body, None), true);
-        }
-        length
-    }
-
     /// The answer is whole and the request is not. Letting go of the stream tells the client to stop
     /// (RST_STREAM with NO_ERROR; RFC 9113, section 8.1). Clients that find that right behind the last
     /// bytes lose some of them, so they get a moment to end the stream themselves; what they send
@@ -141,11 +97,6 @@ impl<'a> Http2Client<'a> {
             () = poll_fn(|cx| self.poll_gone(cx)) => {}
             () = timer.expired() => {}
         }
-    }
-
-    /// Only a reset tells the client that a response is incomplete.
-    pub(in crate::forward) fn reset(&mut self, reason: Reason) {
-        self.respond.send_reset(reason);
     }
 
     #[inline]
@@ -241,10 +192,7 @@ impl Downstream for Http2Client<'_> {
         *response.status_mut() =
             StatusCode::from_u16(head.status()).expect("a parsed status has three digits");
         let headers = response.headers_mut();
-        match head {
-            Head::Http1(head) => rewrite::response_fields(head.end_to_end_fields(), headers),
-            Head::Http2 { parts, .. } => rewrite::response_fields(fields(&parts.headers), headers),
-        }
+        head.write_fields(headers);
         if head.status() < 200 {
             // A client that has gone is noticed elsewhere.
             let _ = self.respond.send_informational(response);
@@ -253,14 +201,7 @@ impl Downstream for Http2Client<'_> {
         if let Some(edits) = edits {
             edits.apply_to_map(Message::Response, headers);
         }
-        let ends = match head {
-            Head::Http1(head) => matches!(
-                head.framing,
-                ResponseFraming::None | ResponseFraming::Length(0)
-            ),
-            Head::Http2 { has_ended, .. } => has_ended,
-        };
-        self.begin(response, ends)
+        self.begin(response, head.ends_response())
     }
 
     fn send_continue(&mut self) {
@@ -280,5 +221,36 @@ impl Downstream for Http2Client<'_> {
         if let Some(body) = &mut self.body {
             while let Poll::Ready(Some(Ok(_))) = body.poll_data(cx) {}
         }
+    }
+}
+
+impl ClientStream for Http2Client<'_> {
+    const PROTOCOL: ClientProtocol = ClientProtocol::Http2;
+
+    fn is_request_complete(&self) -> bool {
+        self.body.as_ref().is_none_or(Upload::is_end_stream)
+    }
+
+    fn expect_length(&mut self, length: u64) {
+        self.remaining = Some(length);
+    }
+
+    fn answer(&mut self, head: Response<()>, body: Bytes) {
+        // A client that has gone needs no answer.
+        if self.begin(head, self.is_head_only).is_ok()
+            && !self.has_ended
+            && let Some(out) = &mut self.out
+        {
+            let _ = out.send_data(self.buffer.payload(body, None), true);
+        }
+    }
+
+    fn abort(&mut self, failure: &Failure, worker: &Worker) {
+        worker.metrics.h2_streams_reset.increment();
+        self.respond.send_reset(match *failure {
+            // gRPC reports this as RESOURCE_EXHAUSTED.
+            Failure::Reclaimed | Failure::BODY_TOO_LARGE => Reason::ENHANCE_YOUR_CALM,
+            _ => Reason::INTERNAL_ERROR,
+        });
     }
 }

@@ -5,8 +5,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
-use std::net::TcpListener;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::super::process::Process;
 use super::draining::Draining;
 
 /// Longest message, in bytes.
@@ -34,12 +34,17 @@ pub(super) enum Message {
     Hello {
         pid: u32,
         version: String,
+        #[serde(default)]
+        takes_udp: bool,
     },
     Offer {
         /// The route files and certificate chains that the old process serves.
         served: BTreeSet<String>,
         #[serde(default)]
         draining: Draining,
+        /// If there are any, as many UDP sockets follow this message.
+        #[serde(default)]
+        udp_owners: Vec<Option<Process>>,
     },
     Prepared,
     Released {
@@ -111,7 +116,7 @@ impl Channel {
         Err(io::Error::other("the message is too long"))
     }
 
-    pub(super) fn send_sockets(&mut self, sockets: &[TcpListener]) -> io::Result<()> {
+    pub(super) fn send_sockets(&mut self, sockets: &[impl AsFd]) -> io::Result<()> {
         for socket in sockets {
             let descriptors = [socket.as_fd()];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -125,7 +130,7 @@ impl Channel {
         self.stream.write_all(&[END])
     }
 
-    pub(super) fn receive_sockets(&mut self) -> io::Result<Vec<TcpListener>> {
+    pub(super) fn receive_sockets<S: From<OwnedFd>>(&mut self) -> io::Result<Vec<S>> {
         let mut sockets = Vec::new();
         loop {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -153,6 +158,8 @@ impl Channel {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     fn pair() -> (Channel, Channel) {
@@ -188,7 +195,14 @@ mod tests {
         assert_eq!(old.receive().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         new.stream.write_all(&line[20..]).unwrap();
         let version = "9".to_owned();
-        assert_eq!(old.receive().unwrap(), Message::Hello { pid: 7, version });
+        assert_eq!(
+            old.receive().unwrap(),
+            Message::Hello {
+                pid: 7,
+                version,
+                takes_udp: false
+            }
+        );
     }
 
     #[test]

@@ -4,19 +4,14 @@ use nix::sys::signal::{Signal::SIGTERM, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
+use super::super::process::Process;
+
 /// Each keeps its own copy of the routes, and its own buffers.
 const MAX_PROCESSES: usize = 8;
 
 /// The old processes, oldest first. Each upgrade passes the list on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::start) struct Draining(Vec<Process>);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Process {
-    pid: u32,
-    /// In clock ticks since boot. It tells the process from a later one with the same ID.
-    started: u64,
-}
 
 impl Draining {
     /// Adds this process. Returns those that keep draining, and those that must stop to make room.
@@ -38,21 +33,7 @@ impl Draining {
     }
 
     fn running(&self) -> impl Iterator<Item = Process> {
-        self.0
-            .iter()
-            .copied()
-            .filter(|it| Process::find(it.pid) == Some(*it))
-    }
-}
-
-impl Process {
-    /// `None` if it has exited. See proc_pid_stat(5), fields 3 and 22.
-    fn find(pid: u32) -> Option<Self> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let is_zombie = fields.next()? == "Z";
-        let started = fields.nth(18)?.parse().ok()?;
-        (!is_zombie).then_some(Self { pid, started })
+        self.0.iter().copied().filter(|it| it.is_running())
     }
 }
 

@@ -64,6 +64,9 @@ impl Upgrader {
         let result = self.hand_over(&mut attempt);
         if result.is_err() {
             attempt.abandon();
+            if let Err(error) = self.listeners.udp.reclaim() {
+                tracing::error!(%error, "cannot receive new HTTP/3 connections again: restart the router");
+            }
             if let Some(registry) = &self.registry {
                 registry.resume();
             }
@@ -72,16 +75,30 @@ impl Upgrader {
     }
 
     fn hand_over(&self, attempt: &mut Attempt<'_>) -> anyhow::Result<Upgraded> {
-        let (pid, version) = attempt.greet()?;
+        let (pid, version, takes_udp) = attempt.greet()?;
+        let udp = if takes_udp {
+            self.listeners.udp.all()?
+        } else {
+            Vec::new()
+        };
+        let (udp, udp_owners): (Vec<_>, _) = udp.into_iter().unzip();
         let (draining, surplus) = self.draining.with_this_process();
         let offer = Message::Offer {
             served: served_files(&self.control),
             draining,
+            udp_owners,
         };
         let channel = &mut attempt.channel;
         channel
             .send_sockets(&self.listeners.all()?)
             .and_then(|()| channel.send(&offer))
+            .and_then(|()| {
+                if udp.is_empty() {
+                    Ok(())
+                } else {
+                    channel.send_sockets(&udp)
+                }
+            })
             .context("cannot pass the listeners to the new process")?;
         attempt.expect(&Message::Prepared)?;
         if let Some(registry) = &self.registry {
@@ -138,9 +155,14 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// The successor's process ID and version.
-    fn greet(&mut self) -> anyhow::Result<(u32, String)> {
-        let Message::Hello { pid, version } = self.receive()? else {
+    /// The successor's process ID and version, and whether it knows HTTP/3.
+    fn greet(&mut self) -> anyhow::Result<(u32, String, bool)> {
+        let Message::Hello {
+            pid,
+            version,
+            takes_udp,
+        } = self.receive()?
+        else {
             bail!("the new process did not start with a greeting");
         };
         // 0 and negative values would address process groups.
@@ -149,7 +171,7 @@ impl<'a> Attempt<'a> {
         self.successor = Some(Pid::from_raw(successor));
         // systemd only notices the exit of a main process that is its own child.
         self.end_launcher();
-        Ok((pid, version))
+        Ok((pid, version, takes_udp))
     }
 
     fn expect(&mut self, expected: &Message) -> anyhow::Result<()> {

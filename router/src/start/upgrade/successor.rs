@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::net::TcpListener;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -19,6 +18,7 @@ use super::draining::Draining;
 use super::usage::Inherited;
 use super::{command, served_files};
 use crate::control::{Control, Outcome};
+use crate::listen::Neighbours;
 
 /// How long the old process may take for one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,17 +65,27 @@ pub(in crate::start) struct Predecessor {
 
 impl Predecessor {
     /// Connects to it and receives its listening sockets.
-    pub(in crate::start) fn connect() -> anyhow::Result<(Self, Vec<TcpListener>)> {
+    pub(in crate::start) fn connect(neighbours: Neighbours) -> anyhow::Result<(Self, Listeners)> {
         let stream = io::stdin().as_fd().try_clone_to_owned()?;
         let mut channel = Channel::new(stream.into(), STEP_TIMEOUT)?;
         channel.send(&Message::Hello {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            takes_udp: true,
         })?;
-        let sockets = channel.receive_sockets()?;
-        let Message::Offer { served, draining } = channel.receive()? else {
+        let listeners = Listeners::new(neighbours, channel.receive_sockets()?)?;
+        let Message::Offer {
+            served,
+            draining,
+            udp_owners,
+        } = channel.receive()?
+        else {
             bail!("unexpected message");
         };
+        if !udp_owners.is_empty() {
+            let sockets = channel.receive_sockets()?.into_iter().zip(udp_owners);
+            listeners.udp.inherit(sockets.collect())?;
+        }
         let channel = Mutex::new(channel);
         Ok((
             Self {
@@ -85,7 +95,7 @@ impl Predecessor {
                 usage: OnceLock::new(),
                 inherited: Mutex::default(),
             },
-            sockets,
+            listeners,
         ))
     }
 

@@ -1,0 +1,12 @@
+//! QUIC on one worker's thread. quinn-proto has the protocol; these modules give it sockets, timers and wakers without locks.
+
+mod connection;
+mod driver;
+mod endpoint;
+pub(crate) mod steering;
+mod stream;
+
+pub(crate) use connection::Connection;
+pub(crate) use driver::Driver;
+pub(crate) use endpoint::{Datagrams, Endpoint};
+pub(crate) use stream::{Ended, Stream};
