@@ -7,6 +7,9 @@ acme:                     # by using a CA you accept its terms of service
   directory: https://acme-v02.api.letsencrypt.org/directory
   dns: {command: [./dns-hook]}  # your script that sets TXT records; the edge hosts get a copy
 
+router:
+  https: {http3: true}    # open UDP port 443 in your own firewall too
+
 catalog:
   releases:               # from `provisioner bundle create`; new clusters get the last
     - {kubernetes: "1.37.3", bundle: bundle.tar}

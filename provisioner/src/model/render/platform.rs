@@ -167,9 +167,11 @@ impl Platform {
         let sources = self.registry_sources();
         public.extend(sources.is_none().then_some(REGISTRY_PORT));
         let public = (!public.is_empty()).then(|| json!({"ports": public, "from": ANY}));
+        let has_http3 = is_open && self.source.spec.router.value.https.http3;
         let registry = sources.iter().flat_map(|it| it.chunks(MAX_SOURCES));
         public
             .into_iter()
+            .chain(has_http3.then(|| json!({"protocol": "udp", "ports": [443], "from": ANY})))
             .chain(registry.map(|it| json!({"ports": [REGISTRY_PORT], "from": it})))
             .collect()
     }

@@ -109,6 +109,11 @@ impl Wanted {
             "the Gatehouse binaries in {} are too old for `internal` and `backups`: create a new bundle",
             path.display()
         );
+        ensure!(
+            !spec.router.value.https.http3 || !bundle.binary_lacks("router", Capability::Http3),
+            "the router in {} is too old for `router.https.http3`: create a new bundle, or remove the setting",
+            path.display()
+        );
         if let Some(backups) = &spec.backups {
             ensure!(
                 bundle.item("restic").is_some(),
