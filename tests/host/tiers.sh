@@ -67,7 +67,7 @@ default_tier() {
 # subject NAME: sets its needs, the crates whose unit tests belong to it, and the binaries that its end-to-end tests start.
 subject() {
     case $1 in
-        router) needs='edge guard haproxy:haproxy keepalived:keepalived pebble:pebble' crates=router binaries='router nodeguard' ;;
+        router) needs='edge guard haproxy:haproxy keepalived:keepalived ngtcp2-client:gtlsclient pebble:pebble' crates=router binaries='router nodeguard' ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
@@ -149,6 +149,7 @@ long_tier() {
             bpf) all="$all guard bpf" ;;
             dns_hook) all="$all iproute2:ip knot:knotd lexicon:lexicon bind9-dnsutils:dig python3-dnspython:/usr/lib/python3/dist-packages/dns/update.py" ;;
             checkov) all="$all iproute2:ip checkov" ;;
+            chromium) all="$all edge guard chromium:chromium" ;;
             status_page | fleet_page) all="$all iproute2:ip chromium:chromium" ;;
             monitoring) all="$all iproute2:ip promtool" ;;
             benches) all="$all benches" ;;

@@ -46,6 +46,8 @@ pub struct Edge {
     pub default_certificate: Option<String>,
     /// `workers`.
     pub workers: u32,
+    /// `https.http3`.
+    pub http3: bool,
     /// More lines for the end of `router.yaml`.
     pub more: String,
     namespace: Option<Namespace>,
@@ -127,6 +129,7 @@ impl Edge {
             minimum_tls: None,
             default_certificate: None,
             workers: 1,
+            http3: false,
             more: String::new(),
             namespace: None,
             claim,
@@ -226,6 +229,9 @@ impl Edge {
         let _ = writeln!(text, "https:\n  addresses: [{}]", list(&self.https));
         if let Some(version) = self.minimum_tls {
             let _ = writeln!(text, "  minimum_tls: \"{version}\"");
+        }
+        if self.http3 {
+            text.push_str("  http3: true\n");
         }
         text.push_str("certificates:\n  directory: certs\n");
         if let Some(name) = &self.default_certificate {

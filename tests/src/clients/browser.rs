@@ -12,6 +12,7 @@ use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
 use crate::folder::Folder;
 use crate::hosts::namespace::Namespace;
 use crate::process::Process;
+use crate::tool::Tool;
 use crate::wait;
 
 /// A running browser.
@@ -43,6 +44,25 @@ impl Browser {
         let names = format!("--host-resolver-rules=MAP {name} {address}, MAP * ~NOTFOUND");
         let flags = [&names, "--ignore-certificate-errors"];
         namespace.run(|| Self::launch(Some(namespace), &flags, 800, 600))
+    }
+
+    /// Starts it with `name` resolving to `address`, and trusting the key of the certificate in this file, also for HTTP/3.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn trusting(name: &str, address: IpAddr, certificate: &Path) -> Result<Self> {
+        let digest = "openssl x509 -pubkey -noout | openssl pkey -pubin -outform der | openssl dgst -sha256 -binary | base64";
+        let digest = Tool::new("sh")
+            .args(["-c", digest])
+            .input(std::fs::read_to_string(certificate)?)
+            .succeed()?;
+        let flags = [
+            format!("--host-resolver-rules=MAP {name} {address}, MAP * ~NOTFOUND"),
+            format!("--ignore-certificate-errors-spki-list={}", digest.trim()),
+            // QUIC accepts a private CA only for the names in this flag. With a port that is never used, it forces nothing.
+            format!("--origin-to-force-quic-on={name}:1"),
+        ];
+        Self::launch(None, &flags.each_ref().map(String::as_str), 800, 600)
     }
 
     fn launch(

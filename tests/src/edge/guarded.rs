@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::guard::{Guard, Peer};
 use crate::hosts::namespace::Namespace;
 
-/// Starts a guard as `platform apply` configures it: default deny, with `public_ports` open to everyone.
+/// Starts a guard as `platform apply` configures it: default deny, with `public_ports` open to everyone, for TCP and UDP.
 ///
 /// # Errors
 /// If the guard does not start.
@@ -19,8 +19,9 @@ pub fn start_guard(namespace: &Namespace, address: IpAddr, public_ports: &[u16])
     };
     let mut guard = Guard::inside(namespace, node, "edge-guard")?;
     guard.files.bpf = "off";
+    let public = format!("ports: {public_ports:?}, from: [0.0.0.0/0, '::/0']");
     guard.files.more = format!(
-        "inbound:\n  mode: enforce\n  expose: [{{ports: {public_ports:?}, from: [0.0.0.0/0, '::/0']}}]\n"
+        "inbound:\n  mode: enforce\n  expose: [{{{public}}}, {{protocol: udp, {public}}}]\n"
     );
     guard.write()?;
     guard.start()?;

@@ -75,7 +75,7 @@ struct Outcome {
 
 /// The proxies keep running between mixes, so that leaks and spoiled connection pools show.
 fn run_lane(next_seed: impl Fn() -> Option<u32>) -> Result<Vec<Outcome>> {
-    let (ours, theirs) = (Site::new()?, Site::new()?);
+    let (mut ours, theirs) = (Site::new()?, Site::new()?);
     let (_guard, process) = ours.start_router()?;
     let _haproxy = theirs.start_haproxy()?;
     let mut outcomes = Vec::new();

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use http::{HeaderMap, Request, Response, header};
-use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::AsyncReadExt;
@@ -18,29 +17,34 @@ use tokio_rustls::client::TlsStream;
 use super::Failures;
 use super::endpoint::{INTACT, VERDICT};
 use super::model::{Exchange, Flow, Kind, Mix, Protocol, SCRIPT, Visitor};
-use super::payload::{Outgoing, Payload};
+use super::payload::{Outgoing, Payload, Received};
 use super::stall::{Stall, StallingStream};
 use crate::ca::Ca;
 use crate::clients::http1::TlsClient;
+use crate::clients::http3::{H3Connection, Quic};
 
 /// A client that receives nothing for this long gives up.
 const HANG: Duration = Duration::from_secs(90);
 
-pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca) -> Failures {
+pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca, has_http3: bool) -> Failures {
     let mut clients = JoinSet::new();
     for visitor in &mix.visitors {
-        let alpn = if visitor.protocol == Protocol::Http1 {
-            "http/1.1"
-        } else {
-            "h2"
+        let mut visitor = visitor.clone();
+        if let (Protocol::Http3 { stream_window }, false) = (visitor.protocol, has_http3) {
+            visitor.protocol = Protocol::Http2 { stream_window };
+        }
+        let alpn = match visitor.protocol {
+            Protocol::Http1 => "http/1.1",
+            Protocol::Http2 { .. } => "h2",
+            Protocol::Http3 { .. } => "h3",
         };
         let client = Client {
             proxy,
             host: visitor.route.host(visitor.tenant),
-            tls: TlsClient::new(ca, &[alpn]).config().into(),
+            tls: TlsClient::new(ca, &[alpn]),
             stall: Stall::new(),
         };
-        clients.spawn(client.visit(visitor.clone()));
+        clients.spawn(client.visit(visitor));
     }
     clients.join_all().await.into_iter().flatten().collect()
 }
@@ -49,15 +53,28 @@ pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca) -> Failures {
 struct Client {
     proxy: SocketAddr,
     host: String,
-    tls: TlsConnector,
+    tls: TlsClient,
     stall: Stall,
+}
+
+#[derive(Clone)]
+enum Sender {
+    Http2(http2::SendRequest<Outgoing>),
+    Http3(H3Connection),
 }
 
 impl Client {
     async fn visit(self, visitor: Visitor) -> Failures {
         let results = match visitor.protocol {
             Protocol::Http1 => self.visit_http1(&visitor).await,
-            Protocol::Http2 { stream_window } => self.visit_http2(&visitor, stream_window).await,
+            Protocol::Http2 { stream_window } => {
+                self.visit_multiplexed(&visitor, self.connect_http2(stream_window))
+                    .await
+            }
+            Protocol::Http3 { stream_window } => {
+                self.visit_multiplexed(&visitor, self.connect_http3(stream_window))
+                    .await
+            }
         };
         let failure = |(id, result): (u32, Result<()>)| Some((id, format!("{:#}", result.err()?)));
         results.into_iter().filter_map(failure).collect()
@@ -106,8 +123,12 @@ impl Client {
         Ok(())
     }
 
-    async fn visit_http2(&self, visitor: &Visitor, stream_window: u32) -> Vec<(u32, Result<()>)> {
-        let sender = self.unless_hung(self.connect_http2(stream_window)).await;
+    async fn visit_multiplexed(
+        &self,
+        visitor: &Visitor,
+        connect: impl Future<Output = Result<Sender>>,
+    ) -> Vec<(u32, Result<()>)> {
+        let sender = self.unless_hung(connect).await;
         let sender = sender.map_err(|error| format!("{error:#}"));
         let mut results = Vec::new();
         for batch in &visitor.batches {
@@ -118,9 +139,16 @@ impl Client {
                 let (client, sender) = (self.clone(), sender.clone());
                 streams.spawn(async move {
                     let work = async {
-                        let mut sender = sender.map_err(anyhow::Error::msg)?;
+                        let sender = sender.map_err(anyhow::Error::msg)?;
                         let request = request(&exchange, &format!("https://{}", client.host))?;
-                        verify(&exchange, sender.send_request(request).await?).await
+                        match sender {
+                            Sender::Http2(mut it) => {
+                                verify(&exchange, it.send_request(request).await?).await
+                            }
+                            Sender::Http3(mut it) => {
+                                verify(&exchange, it.send(request).await?).await
+                            }
+                        }
                     };
                     (exchange.id, client.unless_cancelled(&exchange, work).await)
                 });
@@ -130,7 +158,7 @@ impl Client {
         results
     }
 
-    async fn connect_http2(&self, stream_window: u32) -> Result<http2::SendRequest<Outgoing>> {
+    async fn connect_http2(&self, stream_window: u32) -> Result<Sender> {
         // Like Chromium, it has a large connection window and ignores late frames of cancelled streams.
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(stream_window)
@@ -140,7 +168,22 @@ impl Client {
             .handshake(self.connect().await?)
             .await?;
         tokio::spawn(connection);
-        Ok(sender)
+        Ok(Sender::Http2(sender))
+    }
+
+    async fn connect_http3(&self, stream_window: u32) -> Result<Sender> {
+        let quic = Quic::connect(&self.tls, self.proxy, &self.host, stream_window).await?;
+        let (connection, stall) = (quic.connection.clone(), self.stall.clone());
+        tokio::spawn(async move {
+            let mut frames = 0;
+            while connection.close_reason().is_none() {
+                if std::mem::replace(&mut frames, connection.stats().frame_rx.stream) != frames {
+                    stall.note_input();
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+        });
+        Ok(Sender::Http3(H3Connection::new(quic).await?))
     }
 
     async fn connect(&self) -> Result<TokioIo<TlsStream<StallingStream>>> {
@@ -150,7 +193,8 @@ impl Client {
             tcp,
             stall: self.stall.clone(),
         };
-        let handshake = self.tls.connect(self.host.clone().try_into()?, stream);
+        let handshake =
+            TlsConnector::from(self.tls.config()).connect(self.host.clone().try_into()?, stream);
         Ok(TokioIo::new(handshake.await.context("TLS handshake")?))
     }
 
@@ -216,7 +260,7 @@ fn cookie(exchange: &Exchange) -> String {
     format!("id={}{}", exchange.id, "x".repeat(exchange.cookie_bytes))
 }
 
-async fn verify(exchange: &Exchange, response: Response<Incoming>) -> Result<()> {
+async fn verify(exchange: &Exchange, response: Response<impl Received>) -> Result<()> {
     let status = match exchange.kind {
         Kind::WebSocket => 101,
         Kind::NotModified => 304,

@@ -89,7 +89,13 @@ pub(super) struct Visitor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Http1,
-    Http2 { stream_window: u32 },
+    Http2 {
+        stream_window: u32,
+    },
+    /// HTTP/2 towards HAProxy, whose Debian 12 build has no QUIC.
+    Http3 {
+        stream_window: u32,
+    },
 }
 
 /// How the proxy reaches the endpoint.

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body_util::BodyExt;
-use hyper::body::{Body, Frame, Incoming};
+use hyper::body::{Body, Frame};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,6 +29,15 @@ static PATTERN: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 pub(super) type Sender = mpsc::Sender<Frame<Bytes>>;
+
+/// A body that is read.
+pub(super) trait Received:
+    Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Unpin
+{
+}
+
+impl Received for hyper::body::Incoming {}
+impl Received for crate::clients::http3::H3Body {}
 
 /// A body that ends when its [`Sender`] is dropped. The default is no body.
 #[derive(Default)]
@@ -88,7 +97,7 @@ impl Payload {
     }
 
     /// Reads the flow's bytes, but not the end of the body.
-    pub(super) async fn receive(mut self, body: &mut Incoming) -> Result<()> {
+    pub(super) async fn receive(mut self, body: &mut impl Received) -> Result<()> {
         while self.offset < self.flow.bytes {
             self.pause(self.flow.reader).await;
             let frame = body.frame().await.with_context(|| self.cut())?;
@@ -99,7 +108,7 @@ impl Payload {
     }
 
     /// Reads the whole body, and returns its trailers.
-    pub(super) async fn receive_to_end(self, mut body: Incoming) -> Result<Option<HeaderMap>> {
+    pub(super) async fn receive_to_end(self, mut body: impl Received) -> Result<Option<HeaderMap>> {
         self.receive(&mut body).await?;
         let rest = body.collect().await.context("read the end of the body")?;
         let trailers = rest.trailers().cloned();

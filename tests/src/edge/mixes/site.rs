@@ -75,11 +75,17 @@ impl Site {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;
-            Ok(runtime.block_on(client::run(mix, self.edge.https[0], &self.edge.ca)))
+            Ok(runtime.block_on(client::run(
+                mix,
+                self.edge.https[0],
+                &self.edge.ca,
+                self.edge.http3,
+            )))
         })
     }
 
-    pub(super) fn start_router(&self) -> Result<(Guard, Router)> {
+    pub(super) fn start_router(&mut self) -> Result<(Guard, Router)> {
+        self.edge.http3 = true;
         let directory = self.edge.folder().display();
         for (tenant, route, endpoint) in self.routes() {
             let (name, host) = (route.name(), route.host(tenant));

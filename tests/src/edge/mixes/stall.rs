@@ -39,6 +39,10 @@ impl Stall {
         self.state().timer.as_mut().reset(Instant::now() + duration);
     }
 
+    pub(super) fn note_input(&self) {
+        self.state().last_read = Stopwatch::start();
+    }
+
     /// The time since something was received.
     pub(super) fn silence(&self) -> Duration {
         self.state().last_read.elapsed()
