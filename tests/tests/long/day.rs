@@ -46,6 +46,7 @@ const CLIENTS: &[Client] = &[
     Client::new("crowd", ACME, CITY, web::crowd),
     Client::new("post", ACME, OFFICE, web::post).times(8),
     Client::new("mobile-post", GLOBEX, MOBILE, web::post),
+    Client::new("http3", ACME, MOBILE, web::http3),
     Client::new("upload", ACME, MOBILE, web::upload),
     Client::new("download", ACME, OVERSEAS, web::download),
     Client::new("mobile-download", GLOBEX, MOBILE, web::download_h2),
@@ -102,7 +103,7 @@ impl Day {
     fn start(bundle: &Bundle) -> Result<Self> {
         let started = Instant::now();
         // The default of a 4 GiB host. Test hosts share this machine's kernel, and see all its memory.
-        let router = json!({"limits": {"buffer_memory": "512MiB"}});
+        let router = json!({"limits": {"buffer_memory": "512MiB"}, "https": {"http3": true}});
         let mut platform = Platform::start("day", &["edge-1"], &POOL, bundle.folder(), router)?;
         eprintln!("{:.0?}: the tenants order", started.elapsed());
         let office = platform.site.fleet.network.host("office")?;

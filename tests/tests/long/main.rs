@@ -12,6 +12,7 @@ mod broker_volumes;
 mod certificates;
 mod changes;
 mod checkov;
+mod chromium;
 mod database;
 mod day;
 mod dns_hook;

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use harness::clients::any::body;
 use harness::clients::browser::Browser;
 use harness::clients::http1::{Connection, TlsClient};
 use harness::clients::http2::H2Connection;
+use harness::clients::http3::{H3Connection, Quic, is_unsent};
 use harness::clients::websocket;
 use harness::cluster::wait;
 use harness::tool::Tool;
+use http_body_util::BodyExt as _;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -104,6 +107,50 @@ pub(super) fn post(visitor: &mut Visitor) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Uploads and downloads on one HTTP/3 connection, until the router announces its end.
+pub(super) fn http3(visitor: &mut Visitor) -> Result<()> {
+    let (tls, name) = (
+        TlsClient::with_ca_file(&visitor.ca, &["h3"])?,
+        visitor.shop.host_name.clone(),
+    );
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let mut connection =
+            H3Connection::new(Quic::connect(&tls, visitor.router, &name, 1 << 20).await?).await?;
+        while visitor.stays_after(Duration::ZERO) {
+            let id = visitor.id();
+            let file = id.repeat(5_000);
+            for (method, path, sent, expected) in [
+                ("POST", "/hash", &*file, &hash(&file)),
+                ("GET", "/repeat/5000", "", &file),
+            ] {
+                let path = format!("{path}?{id}");
+                let request = http::Request::builder()
+                    .method(method)
+                    .uri(format!("https://{name}{path}"));
+                let response = match timeout(
+                    TIMEOUT,
+                    connection.send(request.body(body(sent.to_owned()))?),
+                )
+                .await?
+                {
+                    Err(error) if is_unsent(&error) => return Ok(()),
+                    response => response?,
+                };
+                ensure!(response.status() == 200, "status {}", response.status());
+                let received = timeout(TIMEOUT, response.into_body().collect())
+                    .await??
+                    .to_bytes();
+                ensure!(received == *expected, "wrong body");
+                visitor.served(&path, 200, sent.len(), received.len());
+            }
+        }
+        Ok(())
+    })
 }
 
 pub(super) fn upload(visitor: &mut Visitor) -> Result<()> {
