@@ -46,6 +46,8 @@ pub(super) struct Slot {
     pub(super) is_readable: bool,
     /// The client wants no more of it.
     pub(super) is_stopped: bool,
+    /// It has left the queue, and may send a piece.
+    pub(super) has_turn: bool,
 }
 
 /// Data that counts until it is acknowledged.

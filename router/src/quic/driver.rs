@@ -91,10 +91,15 @@ impl Driver {
         if state.quic.is_closed() {
             return Err(ConnectionError::LocallyClosed);
         }
-        if let Some(&next) = state.queue.front()
-            && self.connection.has_room(state)
+        if self.connection.has_room(state)
+            && let Some(next) = state.queue.pop_front()
         {
-            state.wake(next);
+            if let Some(slot) = state.streams.get_mut(&next) {
+                slot.has_turn = true;
+                slot.waker.wake_by_ref();
+            }
+            // That stream runs first, and may have nothing to send.
+            cx.waker().wake_by_ref();
         }
         Ok(())
     }

@@ -36,6 +36,7 @@ impl Stream {
                 waker,
                 is_readable: true,
                 is_stopped,
+                has_turn: false,
             },
         );
         Self {
@@ -91,21 +92,15 @@ impl Stream {
     /// Ready when the connection's send buffer has room, and no other stream has waited longer.
     pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Ended>> {
         let state = &mut *self.connection.state.borrow_mut();
-        self.watch(state, cx)?;
-        if !self.connection.has_room(state) || state.queue.front().is_some_and(|it| *it != self.id)
-        {
-            if !std::mem::replace(&mut self.is_queued, true) {
-                state.queue.push_back(self.id);
-            }
-            return Poll::Pending;
+        let has_turn = std::mem::take(&mut self.watch(state, cx)?.has_turn);
+        if has_turn || (state.queue.is_empty() && self.connection.has_room(state)) {
+            self.is_queued = false;
+            return Poll::Ready(Ok(()));
         }
-        if std::mem::take(&mut self.is_queued) {
-            state.queue.pop_front();
-            if let Some(&next) = state.queue.front() {
-                state.wake(next);
-            }
+        if !std::mem::replace(&mut self.is_queued, true) {
+            state.queue.push_back(self.id);
         }
-        Poll::Ready(Ok(()))
+        Poll::Pending
     }
 
     /// Ready when the connection has taken all output. With `ends`, the stream ends after it.
@@ -176,7 +171,7 @@ impl Stream {
     }
 
     /// Has the task woken by the stream's events.
-    fn watch<'s>(&self, state: &'s mut State, cx: &Context<'_>) -> Result<&'s Slot, Ended> {
+    fn watch<'s>(&self, state: &'s mut State, cx: &Context<'_>) -> Result<&'s mut Slot, Ended> {
         let slot = state.streams.get_mut(&self.id).ok_or(Ended)?;
         if slot.is_stopped || state.quic.is_closed() {
             return Err(Ended);
