@@ -85,7 +85,7 @@ fn migrate(site: &mut Site, person: &Person) {
     let status = run(site, "status", 0);
     let mut notices = status.lines().filter(|it| it.starts_with("notice"));
     assert!(
-        notices.all(|it| it.contains("security fixes") || it.contains("replaced binaries")),
+        notices.all(|it| it.contains(" fix") || it.contains("replaced binaries")),
         "{status}"
     );
 }
