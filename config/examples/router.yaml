@@ -12,7 +12,10 @@ https:
   addresses: ["0.0.0.0:443", "[::]:443"]
   minimum_tls: "1.2"      # or "1.3"; quoted, because it is a string
   http2: true
-  http3: true             # on the same ports, over UDP; default: false
+  http3: false            # on the same ports, over UDP; `router init` sets it
+
+postgres:                 # relays PostgreSQL clients to passthrough routes
+  addresses: []           # such as "0.0.0.0:5432"
 
 certificates:
   directory: certs        # required: NAME.crt and NAME.key pairs, or subdirectories from certbot, acme.sh or Kubernetes

@@ -34,6 +34,8 @@ pub struct RouterConfig {
     pub http: HttpListener,
     /// The HTTPS listener.
     pub https: HttpsListener,
+    /// Where PostgreSQL clients reach passthrough routes. Empty by default.
+    pub postgres: Vec<SocketAddr>,
     /// Certificate files. May be absent only with `acme`.
     pub certificates: Option<Certificates>,
     /// Automatic certificates.

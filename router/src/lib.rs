@@ -22,6 +22,7 @@ pub mod host;
 pub mod hpack;
 pub mod http1;
 pub mod observe;
+pub(crate) mod postgres;
 pub mod proxy_protocol;
 pub(crate) mod timers;
 

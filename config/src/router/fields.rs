@@ -46,6 +46,12 @@ impl Mapping for RouterConfig {
             mapping::<ReadHttps>(),
             json!({}),
         );
+        let postgres = f.defaulted(
+            "postgres",
+            "The PostgreSQL listener. It relays each client to the passthrough route of its server name (SNI).",
+            mapping::<ReadPostgres>(),
+            json!({}),
+        );
         let acme = f.optional(
             "acme",
             "Automatic certificates from an ACME CA, for routes that no certificate file covers.",
@@ -194,6 +200,7 @@ impl Mapping for RouterConfig {
             .iter()
             .flat_map(|http| &http.addresses)
             .chain(https.iter().flat_map(|https| &https.addresses))
+            .chain(postgres.iter().flat_map(|postgres| &postgres.addresses))
             .chain(admin.iter().flatten())
             .chain(readiness.iter().flatten())
             .chain(registry.iter().flatten().flat_map(|read| &read.listeners));
@@ -202,6 +209,7 @@ impl Mapping for RouterConfig {
         Some(Self {
             http: http?.into(),
             https: https?.into(),
+            postgres: values(postgres?.addresses),
             certificates: certificates?,
             acme: acme?,
             routes: values(routes?),
@@ -259,6 +267,14 @@ declare_mapping! {
         http2: bool = defaulted(Boolean, json!(true)),
         /// Whether the addresses also serve HTTP/3. Open their UDP ports in your firewall.
         http3: bool = defaulted(Boolean, json!(false)),
+    }
+}
+
+declare_mapping! {
+    /// `postgres:` with the places of its addresses.
+    struct ReadPostgres {
+        /// Addresses to listen on, such as 0.0.0.0:5432. List IPv4 and IPv6 separately.
+        addresses: Vec<Placed<SocketAddr>> = defaulted(addresses(0), json!([])),
     }
 }
 

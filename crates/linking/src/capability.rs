@@ -34,6 +34,8 @@ pub enum Capability {
     IngressGuard,
     /// The router has the setting `https.http3`.
     Http3,
+    /// The router has the setting `postgres`.
+    Postgres,
 }
 
 impl Capability {
@@ -54,6 +56,7 @@ impl Capability {
             Self::Replication => "replication",
             Self::IngressGuard => "ingress-guard",
             Self::Http3 => "http3",
+            Self::Postgres => "postgres",
         }
     }
 }

@@ -15,6 +15,7 @@ pub(super) fn needs_restart(started: &RouterConfig, now: &RouterConfig) -> Vec<&
             started.https.addresses != now.https.addresses,
         ),
         ("https.http3", started.https.http3 != now.https.http3),
+        ("postgres.addresses", started.postgres != now.postgres),
         ("workers", started.workers != now.workers),
         ("admin", started.admin != now.admin),
         ("readiness", started.readiness != now.readiness),

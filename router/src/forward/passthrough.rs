@@ -21,6 +21,7 @@ use super::transfer::Transfer;
 use super::verdict::verdict;
 use crate::http1::head::Framing;
 use crate::observe::metrics::ClientProtocol;
+use crate::postgres;
 use crate::proxy_protocol::{self, Addresses};
 use crate::route::RouteTarget;
 use crate::timers::Timer;
@@ -44,6 +45,8 @@ pub(crate) struct Passing {
     pub(crate) name: Box<str>,
     /// Everything that was read from the client so far.
     pub(crate) hello: Vec<u8>,
+    /// It began with PostgreSQL's SSLRequest, which the endpoint must get too.
+    pub(crate) requests_tls: bool,
 }
 
 /// Relays the connection until both sides have closed it, or it is idle for too long. A draining worker waits for it
@@ -83,8 +86,12 @@ async fn forward(
     log: &mut Transaction,
 ) -> Result<(), Answer> {
     let upstream = admitted.upstream();
-    let mut opening = std::mem::take(&mut client.hello);
-    let hello_bytes = opening.len() as u64;
+    let hello = std::mem::take(&mut client.hello);
+    let hello_bytes = hello.len() as u64;
+    let (mut opening, hello) = match client.requests_tls {
+        true => (postgres::SSL_REQUEST.to_vec(), Some(hello)),
+        false => (hello, None),
+    };
     if upstream.protocol.sends_proxy_header() {
         let local = client.local.or_else(|| client.tcp.tcp().local_addr().ok());
         let addresses = Addresses {
@@ -110,12 +117,22 @@ async fn forward(
                 .await?;
         log.attempted(worker, lease.address(), false);
         timer.set(settings.timeouts().handshake);
-        let reply = open(&mut lease.stream, &opening, &timer).await;
+        let mut reply = open(&mut lease.stream, &opening, &timer).await;
+        if let (Some(hello), Ok(response)) = (&hello, &reply) {
+            // Any client can name a route that is not a database, so this does not count against the endpoint.
+            if *response != [postgres::ACCEPTED] {
+                return Err(Answer::new(502, "upstream-not-postgres-tls"));
+            }
+            reply = open(&mut lease.stream, hello, &timer).await;
+        }
         // The client's bytes may be why the endpoint closed, so that counts only in a series.
         let status = reply.is_ok().then_some(RELAYED);
         let verdict = verdict(status, reply.as_ref().err(), true, || log.age());
         let pools = &worker.pools;
-        pools.report(upstream, &lease.active, log.host, verdict, settings);
+        // For the same reason, a PostgreSQL client's failure says nothing about the endpoint.
+        if reply.is_ok() || hello.is_none() {
+            pools.report(upstream, &lease.active, log.host, verdict, settings);
+        }
         match reply {
             Ok(reply) => break (lease, reply),
             // Until the endpoint has replied, the client cannot tell which one got its ClientHello.
@@ -125,7 +142,7 @@ async fn forward(
             Err(failure) => return Err(failure.answer()),
         }
     };
-    drop(opening);
+    drop((opening, hello));
     let Stream::Plain(endpoint) = &mut lease.stream else {
         return Err(Answer::new(502, "upstream-tls-failed"));
     };

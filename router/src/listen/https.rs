@@ -58,6 +58,7 @@ async fn establish(
             local,
             name,
             hello,
+            requests_tls: false,
         };
         return Some(Box::pin(passthrough::serve(client, target, worker)));
     }

@@ -35,6 +35,7 @@ fn without_ipv6(mut config: RouterConfig) -> Result<(RouterConfig, Vec<String>),
     let listeners = [
         ("http.addresses", Some(&mut config.http.addresses)),
         ("https.addresses", Some(&mut config.https.addresses)),
+        ("postgres.addresses", Some(&mut config.postgres)),
         ("registry.api.addresses", api.map(|api| &mut api.addresses)),
         ("admin", Some(&mut admin)),
         ("readiness", Some(&mut readiness)),

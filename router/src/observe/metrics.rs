@@ -58,6 +58,8 @@ labels! {
         Http = "http",
         /// The HTTPS listener.
         Https = "https",
+        /// The PostgreSQL listener.
+        Postgres = "postgres",
     }
 }
 
@@ -190,7 +192,7 @@ impl Shard {
         self.connections_open[listener as usize].decrement();
     }
 
-    /// Client connections open now, over both listeners.
+    /// Client connections open now, over all listeners.
     #[inline]
     pub fn open_connections(&self) -> u64 {
         self.connections_open.iter().map(Gauge::value).sum()

@@ -15,6 +15,7 @@ use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::runtime::LocalRuntime;
 use tokio::sync::watch;
+use tokio::task::spawn_local;
 use tokio::time::MissedTickBehavior;
 
 use super::listeners::Listeners;
@@ -111,8 +112,12 @@ pub(super) fn start(
         );
     }
     // One share for each worker.
-    let bind_all = |addresses: &[SocketAddr]| -> Result<Vec<Vec<StdListener>>, StartError> {
-        let mut shares: Vec<Vec<StdListener>> = (0..count).map(|_| Vec::new()).collect();
+    let mut shares: Vec<Vec<(Listener, StdListener)>> = (0..count).map(|_| Vec::new()).collect();
+    for (kind, addresses) in [
+        (Listener::Http, &config.http.addresses),
+        (Listener::Https, &config.https.addresses),
+        (Listener::Postgres, &config.postgres),
+    ] {
         for &address in addresses {
             let sockets = listeners
                 .shared(address, count)
@@ -126,19 +131,16 @@ pub(super) fn start(
                 })
                 .map_err(|error| StartError::Listen { address, error })?;
             for (index, socket) in sockets.into_iter().enumerate() {
-                shares[index % count].push(socket);
+                shares[index % count].push((kind, socket));
             }
         }
-        Ok(shares)
-    };
-    let http = bind_all(&config.http.addresses)?;
-    let https = bind_all(&config.https.addresses)?;
+    }
     let quic = Quic::bind(config, count, &listeners.udp)
         .map_err(|(address, error)| StartError::Listen { address, error })?;
     let (drain, orders) = watch::channel(None);
     let heartbeats: Vec<_> = (0..count).map(|_| Heartbeat::default()).collect();
     let mut threads = Vec::with_capacity(count);
-    for (index, (http, https)) in http.into_iter().zip(https).enumerate() {
+    for (index, share) in shares.into_iter().enumerate() {
         let published = Arc::clone(published);
         let shard = metrics.add_shard();
         let budget = Arc::clone(&budget);
@@ -160,7 +162,7 @@ pub(super) fn start(
                 if let Some(quic) = quic {
                     quic.spawn(&runtime, &worker, index);
                 }
-                run(&runtime, worker, http, https, orders, &heartbeat)?;
+                run(&runtime, worker, share, orders, &heartbeat)?;
                 part.finish();
                 Ok(())
             })
@@ -192,31 +194,34 @@ impl Workers {
 fn run(
     runtime: &LocalRuntime,
     worker: Rc<Worker>,
-    http: Vec<StdListener>,
-    https: Vec<StdListener>,
+    listeners: Vec<(Listener, StdListener)>,
     mut orders: watch::Receiver<Option<Drain>>,
     heartbeat: &Heartbeat,
 ) -> io::Result<()> {
     runtime.block_on(async move {
         let mut accepting = Vec::new();
-        for listener in http {
-            let listener = TcpListener::from_std(listener)?;
-            accepting.push(tokio::task::spawn_local(listen::serve(
-                listener,
-                Listener::Http,
-                Rc::clone(&worker),
-                listen::serve_redirect,
-            )));
-        }
-        for listener in https {
+        for (kind, listener) in listeners {
             let port = listener.local_addr()?.port();
-            let listener = TcpListener::from_std(listener)?;
-            accepting.push(tokio::task::spawn_local(listen::serve(
-                listener,
-                Listener::Https,
-                Rc::clone(&worker),
-                move |tcp, peer, worker| listen::serve_https(tcp, peer, port, worker),
-            )));
+            let (listener, worker) = (TcpListener::from_std(listener)?, Rc::clone(&worker));
+            accepting.push(match kind {
+                Listener::Http => spawn_local(listen::serve(
+                    listener,
+                    kind,
+                    worker,
+                    listen::serve_redirect,
+                )),
+                Listener::Https => {
+                    let serve =
+                        move |tcp, peer, worker| listen::serve_https(tcp, peer, port, worker);
+                    spawn_local(listen::serve(listener, kind, worker, serve))
+                }
+                Listener::Postgres => spawn_local(listen::serve(
+                    listener,
+                    kind,
+                    worker,
+                    listen::serve_postgres,
+                )),
+            });
         }
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -106,6 +106,11 @@ impl Hello {
         }
     }
 
+    /// Tells the client that its server name is unknown.
+    pub(crate) async fn refuse<IO: AsyncWrite + Unpin>(self, io: &mut IO) {
+        say_farewell(io, &UNRECOGNIZED_NAME).await;
+    }
+
     /// Calls `with` with the server name, unless that is absent or an address.
     pub fn with_server_name<T>(&self, with: impl FnOnce(&str) -> Option<T>) -> Option<T> {
         self.parsed.client_hello().server_name().and_then(with)

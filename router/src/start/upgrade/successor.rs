@@ -111,7 +111,12 @@ impl Predecessor {
             registry::check::check(section)?;
         }
         let api = config.registry.iter().filter_map(|it| it.api.as_ref());
-        let addresses = config.http.addresses.iter().chain(&config.https.addresses);
+        let addresses = config
+            .http
+            .addresses
+            .iter()
+            .chain(&config.https.addresses)
+            .chain(&config.postgres);
         for &address in addresses.chain(api.flat_map(|it| &it.addresses)) {
             (listeners.shared(address, 1))
                 .with_context(|| format!("cannot listen on {address}"))?;

@@ -1,0 +1,22 @@
+//! How a PostgreSQL connection begins, before TLS ("Message Formats" in PostgreSQL's manual). Pure.
+
+/// Asks the server for TLS.
+pub(crate) const SSL_REQUEST: [u8; 8] = request(5679);
+/// Asks it for GSSAPI encryption. libpq sends this first if it has a Kerberos ticket.
+pub(crate) const GSSENC_REQUEST: [u8; 8] = request(5680);
+/// The responses to both.
+pub(crate) const ACCEPTED: u8 = b'S';
+pub(crate) const DECLINED: u8 = b'N';
+
+const fn request(code: u16) -> [u8; 8] {
+    let ([a, b], [c, d]) = (1234u16.to_be_bytes(), code.to_be_bytes());
+    [0, 0, 0, 8, a, b, c, d]
+}
+
+/// The ErrorResponse to a client without TLS. libpq also gets it when it falls back to plain text after a refused handshake.
+pub(crate) fn tls_required() -> Vec<u8> {
+    // 08004 is sqlserver_rejected_establishment_of_sqlconnection.
+    const FIELDS: &[u8] = b"SFATAL\0VFATAL\0C08004\0\
+        Mthis port selects a database by its host name, which needs TLS: check the host name, and use sslmode=verify-full\0\0";
+    [b"E", &(FIELDS.len() as u32 + 4).to_be_bytes()[..], FIELDS].concat()
+}
