@@ -163,11 +163,16 @@ impl Platform {
         let admitted = &self.record.routers;
         let is_open =
             admitted.contains(&host.address) || admitted.is_disjoint(&self.router_addresses());
-        let mut public = if is_open { vec![80, 443] } else { Vec::new() };
+        let router = &self.source.spec.router.value;
+        let mut public = BTreeSet::new();
+        if is_open {
+            public.extend([80, 443]);
+            public.extend(router.postgres.iter().map(|it| it.port()));
+        }
         let sources = self.registry_sources();
         public.extend(sources.is_none().then_some(REGISTRY_PORT));
         let public = (!public.is_empty()).then(|| json!({"ports": public, "from": ANY}));
-        let has_http3 = is_open && self.source.spec.router.value.https.http3;
+        let has_http3 = is_open && router.https.http3;
         let registry = sources.iter().flat_map(|it| it.chunks(MAX_SOURCES));
         public
             .into_iter()

@@ -109,11 +109,21 @@ impl Wanted {
             "the Gatehouse binaries in {} are too old for `internal` and `backups`: create a new bundle",
             path.display()
         );
-        ensure!(
-            !spec.router.value.https.http3 || !bundle.binary_lacks("router", Capability::Http3),
-            "the router in {} is too old for `router.https.http3`: create a new bundle, or remove the setting",
-            path.display()
-        );
+        let router = &spec.router.value;
+        for (is_set, capability, field) in [
+            (router.https.http3, Capability::Http3, "https.http3"),
+            (
+                !router.postgres.is_empty(),
+                Capability::Postgres,
+                "postgres",
+            ),
+        ] {
+            ensure!(
+                !is_set || !bundle.binary_lacks("router", capability),
+                "the router in {} is too old for `router.{field}`: create a new bundle, or remove the setting",
+                path.display()
+            );
+        }
         if let Some(backups) = &spec.backups {
             ensure!(
                 bundle.item("restic").is_some(),
