@@ -149,6 +149,7 @@ long_tier() {
             bpf) all="$all guard bpf" ;;
             dns_hook) all="$all iproute2:ip knot:knotd lexicon:lexicon bind9-dnsutils:dig python3-dnspython:/usr/lib/python3/dist-packages/dns/update.py" ;;
             checkov) all="$all iproute2:ip checkov" ;;
+            postgres) all="$all edge postgres" ;;
             chromium) all="$all edge guard chromium:chromium" ;;
             status_page | fleet_page) all="$all iproute2:ip chromium:chromium" ;;
             monitoring) all="$all iproute2:ip promtool" ;;

@@ -39,6 +39,7 @@ mod passthrough;
 mod patches;
 mod platform;
 mod playground;
+mod postgres;
 mod pressure;
 mod private_site;
 mod registry_drills;

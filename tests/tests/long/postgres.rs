@@ -1,0 +1,160 @@
+//! Two tenants' PostgreSQL servers share the router's port. Needs root.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use harness::ca::KeyKind;
+use harness::cluster::parts;
+use harness::edge::upgradable::Upgradable;
+use harness::edge::{Edge, HOST};
+use harness::process::Process;
+use harness::servers::backend::Backend;
+use harness::tool::Tool;
+use harness::{folder, wait};
+
+/// PostgreSQL does not run as root.
+const AS_USER: [&str; 2] = ["--map-user=1000", "--map-group=1000"];
+
+fn program(name: &str) -> String {
+    let root = parts::downloaded("postgres-15").unwrap();
+    format!("{}/usr/lib/postgresql/15/bin/{name}", root.display())
+}
+
+fn route(edge: &Edge, tenant: &str, port: u16, options: &str) {
+    let endpoint = edge.port(port);
+    let text = format!(
+        "tenant: {tenant}\nupstreams: {{db: {{endpoints: ['{endpoint}'], passthrough: true}}}}\nroutes: [{{host: {tenant}.example.org, upstream: db, {options}}}]\n"
+    );
+    edge.routes(tenant, &text).unwrap();
+}
+
+/// A server whose `cluster_name` is the tenant's.
+fn server(edge: &Edge, tenant: &str, port: u16) -> Process {
+    let (data, address) = (edge.folder().join(tenant), edge.port(port));
+    Tool::new("unshare")
+        .args(AS_USER)
+        .args([&program("initdb"), "--no-sync", "--username=postgres"])
+        .args([&data])
+        .succeed()
+        .unwrap();
+    let leaf = edge
+        .ca
+        .issue(&[&format!("{tenant}.example.org")], KeyKind::Ecdsa)
+        .unwrap();
+    leaf.write(&data, "server").unwrap();
+    std::fs::set_permissions(
+        data.join("server.key"),
+        std::fs::Permissions::from_mode(0o600),
+    )
+    .unwrap();
+    folder::write(&data.join("pg_hba.conf"), "hostssl all all all trust\n").unwrap();
+    let mut command = Command::new("unshare");
+    command
+        .args(AS_USER)
+        .arg(program("postgres"))
+        .arg("-D")
+        .arg(&data);
+    command.args([
+        "-l",
+        "-k",
+        "",
+        "-h",
+        &address.ip().to_string(),
+        "-p",
+        &port.to_string(),
+    ]);
+    command.args(["-c", "jit=off", "-c", &format!("cluster_name={tenant}")]);
+    let process = Process::start(tenant, command, None, edge.folder()).unwrap();
+    wait::until_true("PostgreSQL", || process.log().contains("ready to accept")).unwrap();
+    route(edge, tenant, port, "");
+    process
+}
+
+/// psql's output and errors.
+fn psql(edge: &Edge, name: &str, options: &str, statement: &str) -> String {
+    let target = format!(
+        "host={name} hostaddr={} user=postgres {options}",
+        edge.port(5432).ip()
+    );
+    let output = Tool::new(&program("psql"))
+        .args([&target, "-XAtc", statement])
+        .run()
+        .unwrap();
+    output.stdout + &output.stderr
+}
+
+#[test]
+fn psql_reaches_the_database_of_its_host_name() {
+    let mut edge = Edge::with_backend("postgres", 9001).unwrap();
+    edge.more = format!("postgres: {{addresses: ['{}']}}\n", edge.port(5432));
+    let _servers = [server(&edge, "red", 6001), server(&edge, "blue", 6002)];
+    let _web = Backend::start(edge.port(9003), |it| {
+        it.some()
+            .and_then(|_| it.send("HTTP/1.1 400 Bad Request\r\n\r\n"))
+    })
+    .unwrap();
+    route(&edge, "web", 9003, "");
+    route(&edge, "closed", 6001, "allow: [192.0.2.0/24]");
+    let mut router = Upgradable::start(&edge).unwrap();
+
+    let ca = edge.folder().join("ca.pem");
+    folder::write(&ca, edge.ca.pem()).unwrap();
+    let verifying = format!("sslmode=verify-full sslrootcert={}", ca.display());
+    for tenant in ["red", "blue"] {
+        for options in ["", &verifying] {
+            let name = psql(
+                &edge,
+                &format!("{tenant}.example.org"),
+                options,
+                "show cluster_name",
+            );
+            assert_eq!(name.trim(), tenant);
+        }
+    }
+
+    for (name, options, expected) in [
+        ("red.example.org", "sslmode=disable", "needs TLS"),
+        ("green.example.org", "", "check the host name"),
+        ("green.example.org", "sslmode=require", "unrecognized name"),
+        (HOST, "sslmode=require", "unrecognized name"),
+        ("closed.example.org", "sslmode=require", "access denied"),
+    ] {
+        let error = psql(&edge, name, options, "select 1");
+        assert!(error.contains(expected), "{name} {options}: {error}");
+    }
+
+    for _ in 0..8 {
+        let error = psql(&edge, "web.example.org", "sslmode=require", "select 1");
+        assert!(error.contains("internal error"), "{error}");
+    }
+    let ejections = router
+        .first
+        .metric("router_upstream_endpoint_ejections_total");
+    assert_eq!(ejections.unwrap(), 0);
+
+    // A client with a Kerberos ticket: GSSENCRequest, then SSLRequest.
+    let mut client = TcpStream::connect(edge.port(5432)).unwrap();
+    for (code, expected) in [(0x30, b'N'), (0x2f, b'S')] {
+        client
+            .write_all(&[0, 0, 0, 8, 4, 0xd2, 0x16, code])
+            .unwrap();
+        let mut response = [0];
+        client.read_exact(&mut response).unwrap();
+        assert_eq!(response, [expected]);
+    }
+    drop(client);
+
+    // One session waits for a table that is created after an upgrade.
+    let red = |statement| psql(&edge, "red.example.org", "", statement);
+    std::thread::scope(|scope| {
+        let session = scope.spawn(|| red("do $$ begin for i in 1..600 loop exit when exists (select from pg_class where relname = 'done'); perform pg_sleep(0.1); end loop; end $$; select count(*) from done"));
+        let is_waiting =
+            || red("select count(*) from pg_stat_activity where query like 'do %'").trim() == "1";
+        wait::until_true("the session", is_waiting).unwrap();
+        router.upgrade().unwrap();
+        red("create table done ()");
+        assert!(session.join().unwrap().ends_with("0\n"));
+    });
+}
