@@ -12,9 +12,9 @@ pub mod call;
 pub mod component;
 pub mod edge;
 pub mod isolation;
-mod kube_api;
 pub mod sha256;
 
+mod kube_api;
 pub mod layout;
 pub mod tunnel;
 
