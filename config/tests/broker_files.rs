@@ -78,8 +78,8 @@ fn a_platform_file_is_checked_by_the_parsers_of_the_files_that_it_becomes() {
     assert_rejected(PlatformSpec::parse, PLATFORM, &[
         ("topology: single", "topology: singel", "singel", "singel"),
         ("10.0.7.11", "10.0.0.11", "edge-1", "in the pool too"),
-        ("catalog:", "router: {https: {addresses: []}}\ncatalog:", "router:", "`addresses` is generated"),
-        ("catalog:", "router: {acme: {email: a@example.org}}\ncatalog:", "router:", "`acme` is generated"),
+        ("http3: true", "addresses: []", "addresses", "`addresses` is generated"),
+        ("https: {http3: true}", "acme: {email: a@example.org}", "email", "`acme` is generated"),
         ("catalog:", "broker: {backups: {keeps: 2}}\ncatalog:", "broker:", "unknown field"),
         ("catalog:", "catalog:\n  cluster: {dns: {zone: a.example}}", "cluster:", "`zone` is generated"),
         ("dns: {command: [./dns-hook]}", "", "directory:", "wildcard certificate"),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 const SET_UP: &str = r#"
 cp "$EXAMPLES/broker.yaml" "$EXAMPLES/pool.yaml" .
 sed 's/bundle: .*/bundle: bundle/' "$EXAMPLES/plans.yaml" >plans.yaml
-provisioner init demo --kubernetes 1.34.3 --zone example.org --master 192.0.2.1 --router 192.0.2.2
+provisioner init demo --kubernetes 1.37.3 --zone example.org --master 192.0.2.1 --router 192.0.2.2
 sed -i 's/^bundle: .*/bundle: bundle/' cluster.yaml
 printf 'ssh: {key: secrets/ssh-key}\nbackup: {recipients: backup.pub, every: 1 week}\n' >>cluster.yaml
 mkdir secrets
@@ -40,7 +40,7 @@ fn set_up() -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     let list = sh(
         root.path(),
-        "mkdir -p valid/bundle; provisioner bundle list 1.34.3 --json",
+        "mkdir -p valid/bundle; provisioner bundle list 1.37.3 --json",
     )
     .stdout;
     let mut list: Value = serde_json::from_str(&list).unwrap();

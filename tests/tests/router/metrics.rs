@@ -70,6 +70,8 @@ fn every_metric_can_move() {
     // `shares` tests these.
     unmoved.remove("router_buffered_bytes");
     unmoved.remove("router_tenant_dropped_total");
+    // See `http3`.
+    unmoved.remove("router_quic_retries_total");
     // See `slow_clients`.
     unmoved.remove("router_tenant_slowed_total");
     assert!(unmoved.len() > 40);
