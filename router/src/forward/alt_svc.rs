@@ -1,4 +1,4 @@
-//! Tells clients of HTTP/3 (RFC 7838).
+//! Advertises HTTP/3 (RFC 7838).
 
 use super::edits::{AltSvc, Edits};
 use super::peer::{Head, Request};

@@ -17,6 +17,7 @@ use super::h2_request::fields;
 use super::policy::RequestSettings;
 use super::respond::Answer;
 use crate::http1::head::Framing;
+use crate::http1::is_forbidden_in_trailers;
 use crate::http1::response::{RequestKind, ResponseFraming, ResponseHead};
 use crate::http1::rewrite::{self, FieldSink};
 use crate::observe::metrics::ClientProtocol;
@@ -272,6 +273,11 @@ impl Trailers {
         Self(Vec::from_iter(
             fields.map(|(name, value)| (name.to_vec(), value.to_vec())),
         ))
+    }
+
+    /// Those of an HTTP/2 or HTTP/3 request, without the fields that trailers must not have.
+    pub(super) fn of_request(map: &HeaderMap) -> Self {
+        Self::new(fields(map).filter(|(name, _)| !is_forbidden_in_trailers(name)))
     }
 
     pub(super) fn fields(&self) -> impl Iterator<Item = (&[u8], &[u8])> {

@@ -26,7 +26,7 @@ pub(crate) struct Worker {
     pub(crate) metrics: Arc<Shard>,
     pub(crate) log: RefCell<Logger>,
     pub(crate) buffers: Buffers,
-    /// Whether it has a UDP socket, so that clients are told of HTTP/3.
+    /// Whether it has a UDP socket, so that HTTP/3 is advertised.
     pub(crate) serves_http3: Cell<bool>,
     pub(crate) published: Arc<ArcSwap<Snapshot>>,
 

@@ -16,10 +16,8 @@ use crate::forward::abandoned::{Answered, Answering};
 use crate::forward::coalesce::FRAME_PAYLOAD;
 use crate::forward::edits::{Edits, Message};
 use crate::forward::failure::Failure;
-use crate::forward::h2_request::fields;
 use crate::forward::peer::{ClientStream, Closed, Downstream, Head, Peer, Piece, Trailers};
 use crate::forward::send_buffer::{Payload, SendBuffer, StreamQueue};
-use crate::http1::is_forbidden_in_trailers;
 use crate::observe::metrics::ClientProtocol;
 use crate::upstream::Upload;
 use crate::worker::Worker;
@@ -131,8 +129,7 @@ impl Peer for Http2Client<'_> {
         else {
             return Poll::Ready(Ok(Piece::END));
         };
-        let allowed = fields(&trailers).filter(|(name, _)| !is_forbidden_in_trailers(name));
-        Poll::Ready(Ok(Piece::Trailers(Trailers::new(allowed))))
+        Poll::Ready(Ok(Piece::Trailers(Trailers::of_request(&trailers))))
     }
 
     #[inline]

@@ -16,7 +16,6 @@ use crate::forward::h2_request::fields;
 use crate::forward::peer::{ClientStream, Closed, Downstream, Head, Peer, Piece, Trailers};
 use crate::forward::raw_paths::RawPath;
 use crate::forward::upload_credit::{UploadCredit, Uploading};
-use crate::http1::is_forbidden_in_trailers;
 use crate::http1::rewrite::{self, FieldSink as _};
 use crate::http3::error::{Code, Error};
 use crate::http3::frames::{self, DATA, HEADERS};
@@ -176,10 +175,7 @@ impl<'a> Http3Client<'a> {
                     self.has_input_ended && self.input.is_empty() && self.message.end().is_ok();
                 Piece::new(data, is_last)
             }
-            Some(Part::Trailers(trailers)) => {
-                let allowed = fields(&trailers).filter(|(name, _)| !is_forbidden_in_trailers(name));
-                Piece::Trailers(Trailers::new(allowed))
-            }
+            Some(Part::Trailers(trailers)) => Piece::Trailers(Trailers::of_request(&trailers)),
             Some(Part::Head(_)) | None => Piece::END,
         }))
     }
