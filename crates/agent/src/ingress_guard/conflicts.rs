@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::placeholders::is_placeholder;
+use super::verdicts::{Verdicts, created, has_address};
 use crate::kube_api::text;
 
 /// The class of Ingress objects that the controllers serve.
@@ -37,9 +39,11 @@ struct Claim<'a> {
     rule: &'a Value,
 }
 
-/// The Ingresses whose annotation is wrong, each with the reason to close it, or `None` to open it. An Ingress that was created
-/// before `old` and has no address counts as rejected.
-pub(super) fn changes<'a>(ingresses: &'a [Value], old: &str) -> Vec<(&'a Value, Option<String>)> {
+/// The Ingresses whose annotation is wrong, each with the reason to close it, or `None` to open it.
+pub(super) fn changes<'a>(
+    ingresses: &'a [Value],
+    verdicts: &Verdicts<'_>,
+) -> Vec<(&'a Value, Option<String>)> {
     // An Ingress reaches only its own namespace's Services, so one in another namespace exposes nothing.
     let mut hosts: BTreeMap<[&str; 2], Vec<Claim<'_>>> = BTreeMap::new();
     for (index, ingress) in ingresses.iter().enumerate().filter(|it| is_ours(it.1)) {
@@ -53,7 +57,7 @@ pub(super) fn changes<'a>(ingresses: &'a [Value], old: &str) -> Vec<(&'a Value, 
         }
     }
     let mut reasons = vec![None; ingresses.len()];
-    for (&[namespace, host], claims) in &hosts {
+    for (&[_, host], claims) in &hosts {
         for protected in claims
             .iter()
             .filter(|it| protections(it.ingress).next().is_some())
@@ -64,44 +68,62 @@ pub(super) fn changes<'a>(ingresses: &'a [Value], old: &str) -> Vec<(&'a Value, 
                     "it would serve the host \"{host}\" without the password or allow list of the Ingress {other}: delete one of them, and use {MERGEABLE}"
                 ));
             }
-            if has_address(protected.ingress)
-                || text(&protected.ingress["metadata"]["creationTimestamp"]) >= old
-            {
+            if !verdicts.is_rejected(protected.ingress) {
                 continue;
             }
-            let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
-            let wider = [&*wildcard, ""]
-                .into_iter()
-                .filter_map(|it| hosts.get(&[namespace, it]))
-                .flatten();
-            for exposing in claims
-                .iter()
-                .chain(wider)
-                .filter(|it| it.takes_over(protected))
-            {
+            for exposing in claims.iter().filter(|it| it.takes_over(protected)) {
                 let other = text(&protected.ingress["metadata"]["name"]);
                 reasons[exposing.index].get_or_insert_with(|| format!(
                     "it would serve the paths of the rejected Ingress {other} without its password or allow list: correct or delete {other}"
                 ));
             }
         }
+        if claims
+            .iter()
+            .any(|it| protections(it.ingress).next().is_some())
+        {
+            for claim in claims {
+                if let Some(reason) = invalid_file(claim.ingress, claims, verdicts) {
+                    reasons[claim.index] = Some(reason);
+                }
+            }
+        }
     }
     let is_wrong = |(ingress, reason): &(&Value, Option<String>)| {
-        annotation(ingress, CLOSED) != reason.as_deref().unwrap_or_default()
+        !is_placeholder(ingress)
+            && annotation(ingress, CLOSED) != reason.as_deref().unwrap_or_default()
     };
     ingresses.iter().zip(reasons).filter(is_wrong).collect()
 }
 
+/// NGINX keeps the previous version of a file that it rejects, which may lack the protection, or has none. The file of a closed
+/// Ingress has no locations, so it is accepted. The revision keeps it closed until one of the host's Ingresses changes.
+fn invalid_file(ingress: &Value, claims: &[Claim<'_>], verdicts: &Verdicts<'_>) -> Option<String> {
+    let closed = annotation(ingress, CLOSED);
+    if closed.is_empty() && !verdicts.has_invalid_file(ingress) {
+        return None;
+    }
+    let mut source = String::new();
+    for Claim { ingress, .. } in claims {
+        let mut annotations = ingress["metadata"]["annotations"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
+        annotations.remove(CLOSED);
+        source += &serde_json::json!([ingress["spec"], annotations]).to_string();
+    }
+    let revision = &crate::sha256::of(source)[..8];
+    let reason = format!(
+        "NGINX rejects revision {revision} of its configuration, so a password or an allow list would not apply: see its events, and correct it or its minions"
+    );
+    (closed.is_empty() || closed == reason).then_some(reason)
+}
+
 impl Claim<'_> {
     fn bypasses(&self, protected: &Self) -> bool {
-        let created = |it: &Self| {
-            it.ingress["metadata"]["creationTimestamp"]
-                .as_str()
-                .map(str::to_owned)
-        };
         // The controller breaks a tie by UID, so either may win.
         self.competes_with(protected)
-            && created(self) <= created(protected)
+            && created(self.ingress) <= created(protected.ingress)
             && self.lacks_protection_of(protected)
     }
 
@@ -144,21 +166,14 @@ impl Claim<'_> {
     }
 }
 
-/// The controller removes the address of an Ingress that it rejects.
-fn has_address(ingress: &Value) -> bool {
-    items(&ingress["status"]["loadBalancer"]["ingress"])
-        .next()
-        .is_some()
-}
-
-fn protections(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn protections(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
     let values = PROTECTIONS
         .into_iter()
         .map(|name| (name, annotation(ingress, name)));
     values.filter(|&(name, value)| is_active(name, value))
 }
 
-fn is_ours(ingress: &Value) -> bool {
+pub(super) fn is_ours(ingress: &Value) -> bool {
     match annotation(ingress, "kubernetes.io/ingress.class") {
         "" => ingress["spec"]["ingressClassName"] == CLASS,
         class => class == CLASS,
@@ -169,27 +184,46 @@ fn annotation<'a>(ingress: &'a Value, name: &str) -> &'a str {
     text(&ingress["metadata"]["annotations"][name])
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use serde_json::json;
 
     use super::*;
 
     const ALLOW: &str = PROTECTIONS[0];
 
-    fn ingress(name: &str, created: &str, path: &str, annotations: Value) -> Value {
+    pub fn ingress(name: &str, created: &str, path: &str, annotations: Value) -> Value {
         let rule = json!({"host": "login.example", "http": {"paths": [{"path": path}]}});
-        let mut metadata = json!({"namespace": "shop", "name": name, "creationTimestamp": created});
+        let mut metadata =
+            json!({"namespace": "shop", "name": name, "uid": name, "creationTimestamp": created});
         metadata["annotations"] = annotations;
         json!({"metadata": metadata, "spec": {"ingressClassName": CLASS, "rules": [rule]}})
     }
 
+    pub fn served(mut ingress: Value) -> Value {
+        ingress["status"] = json!({"loadBalancer": {"ingress": [{"hostname": "a"}]}});
+        ingress
+    }
+
+    pub fn event(uid: &str, version: u32, reason: &str, message: &str) -> Value {
+        let severity = if reason == "AddedOrUpdated" {
+            "Normal"
+        } else {
+            "Warning"
+        };
+        json!({"metadata": {"resourceVersion": version.to_string()}, "involvedObject": {"uid": uid}, "type": severity, "reason": reason, "message": message})
+    }
+
+    fn changes<'a>(ingresses: &'a [Value], events: &[Value]) -> Vec<(&'a Value, Option<String>)> {
+        super::changes(ingresses, &Verdicts::new(events, "5"))
+    }
+
     fn closed(ingresses: &[Value]) -> Vec<&str> {
-        let closing = changes(ingresses, "5")
+        let closing = changes(ingresses, &[])
             .into_iter()
             .filter(|it| it.1.is_some());
         closing.map(|it| text(&it.0["metadata"]["name"])).collect()
@@ -259,9 +293,9 @@ mod tests {
             ingress("login", "1", "/", json!({})),
             ingress("admin", "1", "/admin", json!({ALLOW: "a"})),
         ];
-        pair[0]["metadata"]["annotations"][CLOSED] = json!(changes(&pair, "5")[0].1);
-        assert_eq!(changes(&pair, "5"), []);
-        assert_eq!(changes(&pair[..1], "5"), [(&pair[0], None)]);
+        pair[0]["metadata"]["annotations"][CLOSED] = json!(changes(&pair, &[])[0].1);
+        assert_eq!(changes(&pair, &[]), []);
+        assert_eq!(changes(&pair[..1], &[]), [(&pair[0], None)]);
     }
 
     #[test]
@@ -270,41 +304,65 @@ mod tests {
             *ingress.pointer_mut(pointer).unwrap() = value.into();
             ingress
         };
-        let served = |mut ingress: Value| {
-            ingress["status"] = json!({"loadBalancer": {"ingress": [{"hostname": "a"}]}});
-            ingress
-        };
         let admin = ingress(
             "admin",
             "2",
             "/admin",
             json!({ALLOW: "a", MERGEABLE: "minion"}),
         );
-        let minion = served(ingress("login", "3", "/", json!({MERGEABLE: "minion"})));
-        let wildcard = with(
-            served(ingress("login", "3", "/", json!({}))),
-            "/spec/rules/0/host",
-            "*.example",
-        );
-        for open in [minion, wildcard] {
-            assert_eq!(closed(&[open.clone(), admin.clone()]), ["login"]);
-            let mut other_service = open.clone();
-            other_service["spec"]["rules"][0]["http"]["paths"][0]["backend"] =
-                json!({"service": {"name": "blog"}});
-            for pair in [
-                [open.clone(), served(admin.clone())],
-                [
-                    open.clone(),
-                    with(admin.clone(), "/metadata/creationTimestamp", "6"),
-                ],
-                [
-                    with(open.clone(), "/spec/rules/0/http/paths/0/path", "/api"),
-                    admin.clone(),
-                ],
-                [other_service, admin.clone()],
-            ] {
-                assert!(closed(&pair).is_empty(), "{pair:?}");
-            }
+        let open = served(ingress("login", "3", "/", json!({MERGEABLE: "minion"})));
+        assert_eq!(closed(&[open.clone(), admin.clone()]), ["login"]);
+        let mut other_service = open.clone();
+        other_service["spec"]["rules"][0]["http"]["paths"][0]["backend"] =
+            json!({"service": {"name": "blog"}});
+        for pair in [
+            [open.clone(), served(admin.clone())],
+            [
+                open.clone(),
+                with(admin.clone(), "/metadata/creationTimestamp", "6"),
+            ],
+            [
+                with(open.clone(), "/spec/rules/0/http/paths/0/path", "/api"),
+                admin.clone(),
+            ],
+            [other_service, admin.clone()],
+        ] {
+            assert!(closed(&pair).is_empty(), "{pair:?}");
         }
+    }
+
+    #[test]
+    fn a_protected_host_that_nginx_rejects_is_closed_until_it_changes() {
+        let error = |uid, file| {
+            event(
+                uid,
+                1,
+                "AddedOrUpdatedWithError",
+                &format!("error validating Ingress config {file}: bad"),
+            )
+        };
+        let events = [
+            error("master", "shop-master"),
+            error("admin", "shop-master"),
+        ];
+        let mut pair = [
+            served(ingress("master", "1", "/", json!({MERGEABLE: "master"}))),
+            served(ingress(
+                "admin",
+                "2",
+                "/(",
+                json!({ALLOW: "a", MERGEABLE: "minion"}),
+            )),
+        ];
+        assert_eq!(changes(&pair[..1], &events), [], "nothing is protected");
+        assert_eq!(changes(&pair, &[error("master", "shop-other")]), []);
+        let [(ingress, Some(reason))] = &changes(&pair, &events)[..] else {
+            panic!()
+        };
+        assert_eq!(*ingress, &pair[0]);
+        pair[0]["metadata"]["annotations"][CLOSED] = json!(reason.clone());
+        assert_eq!(changes(&pair, &[]), []);
+        pair[1]["spec"]["rules"][0]["http"]["paths"][0]["path"] = "/admin".into();
+        assert_eq!(changes(&pair, &events), [(&pair[0], None)]);
     }
 }

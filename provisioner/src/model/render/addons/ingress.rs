@@ -24,7 +24,7 @@ use crate::model::stack::ingress::image;
 use crate::model::stack::{Stack, at};
 
 /// The namespace of all ingress controllers, and the Service before them.
-pub const NAME: &str = "ingress-nginx";
+pub const NAME: &str = agent::ingress_guard::NAMESPACE;
 /// The label of a node that is about to go off: the ingress leaves it.
 pub const WITHOUT_INGRESS: &str = "gatehouse/without-ingress";
 /// The label that tells whose a pod is.

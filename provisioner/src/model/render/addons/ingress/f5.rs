@@ -158,9 +158,9 @@ fn guard_rights() -> [Value; 2] {
         rule(
             "networking.k8s.io",
             &["ingresses"],
-            &["list", "watch", "patch"],
+            &["list", "watch", "patch", "create", "delete"],
         ),
-        rule("", &["events"], &["create"]),
+        rule("", &["events"], &["create", "list", "watch"]),
     ];
     cluster_rights("User", ingress_guard::USER, &rules)
 }

@@ -48,7 +48,13 @@ const PATCHES: [Patch; 6] = [
 ];
 
 /// Replacements that few Ingresses depend on, so a template without these texts is still usable.
-const OPTIONAL_PATCHES: [[&str; 2]; 3] = [
+const OPTIONAL_PATCHES: [[&str; 2]; 4] = [
+    // A closed Ingress has no locations, so that NGINX accepts it even if one of them is invalid.
+    [
+        "{{- range $location := $server.Locations}}",
+        r#"{{- $closed := index $.Ingress.Annotations "gatehouse/closed"}}{{if $closed}} deny all;{{end}}
+{{- range $location := $server.Locations}}{{if $closed}}{{break}}{{end}}"#,
+    ],
     // Behind a router, NGINX's own connection is plain HTTP, so `ssl-redirect` would loop.
     ["if ($scheme = http)", "if ($gatehouse_scheme = http)"],
     // A host with only gRPC backends would not listen on the HTTP port, which the routers' listener relays to.
