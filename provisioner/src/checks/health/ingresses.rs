@@ -1,10 +1,10 @@
-//! Ingress objects that the controller does not serve, or serves without their protection.
+//! Ingress objects that the controller does not serve, or serves without their protection, and a gateway that it cannot reach.
 
 use std::collections::BTreeMap;
 
 use agent::ingress_guard::CLOSED;
 use anyhow::Result;
-use config::cluster::IngressController;
+use config::cluster::{Gateway, IngressController};
 use daemon::timestamp::{from_unix_seconds, rfc3339};
 
 use crate::host::site::Site;
@@ -41,7 +41,18 @@ pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result
             });
         }
     }
+    let mut gateway = Vec::new();
+    if let Gateway::Service {
+        namespace, name, ..
+    } = &view.spec.gateway
+    {
+        let service = format!("{namespace}/{name}");
+        if !api.list(&kube::ready_services())?.contains(&service) {
+            gateway.push(format!("the gateway's Service {service} has no ready pod, so hosts without an Ingress get 502: start its controller, or correct `gateway`"));
+        }
+    }
     Ok([
+        gateway,
         exposed(&ingresses, &protections),
         closed(&ingresses),
         if view.stack.ingress.first() == Some(&IngressController::F5) {
