@@ -132,9 +132,13 @@ impl Round<'_> {
             number: self.started.fetch_add(1, Ordering::Relaxed) + 1,
             total: self.plan.steps.len(),
         })?;
-        let end = act(site, self.keys, step)
-            .with_context(|| what.clone())
-            .map_err(|error| advise(site, step, error.into()));
+        let end = try_binaries(site, step)
+            .map_err(Error::from)
+            .and_then(|()| {
+                act(site, self.keys, step)
+                    .with_context(|| what.clone())
+                    .map_err(|error| advise(site, step, error.into()))
+            });
         let error = end.as_ref().err();
         self.report(&Event::StepFinished { step, error })?;
         end
@@ -145,6 +149,31 @@ impl Round<'_> {
         self.site.environment.emit(event);
         self.journal.record(event)
     }
+}
+
+/// Runs the trials of the binaries that a step replaces.
+fn try_binaries(site: &Site<'_>, step: &Step) -> Result<()> {
+    let Action::Component(component, change) = &step.action else {
+        return Ok(());
+    };
+    for (path, command) in &component.trials {
+        let is_replaced = change.replaced.iter().any(|it| it.0 == *path);
+        let file = change
+            .write
+            .iter()
+            .find(|it| is_replaced && it.path == *path);
+        let Some(Content::Item(name)) = file.map(|it| &it.content) else {
+            continue;
+        };
+        let item = site.bundle.and_then(|it| it.item(name));
+        let item = item.with_context(|| format!("the bundle lacks {name}"))?;
+        let binary = agent::layout::item(&item.sha256);
+        let line = Vec::from_iter(command.iter().chain([&binary]).map(String::as_str));
+        site.run(&step.host, &line, "").with_context(|| {
+            format!("the bundle's {name} does not work on {}, so it was not installed: use another bundle", step.host)
+        })?;
+    }
+    Ok(())
 }
 
 /// Adds what to type next to an error.

@@ -17,6 +17,9 @@ pub struct Component {
     pub certificates: Vec<Certificate>,
     /// Values of the kernel that its unit sets when it starts: `net.ipv4.ip_forward`, `1`.
     pub sysctls: &'static [(&'static str, &'static str)],
+    /// Binaries that must pass a test before they replace the installed version: the path of each, and a command that gets
+    /// the binary to test as its last argument.
+    pub trials: Vec<(String, Vec<String>)>,
     /// Commands to run after a change, before the unit is started; none of them through a shell.
     pub commands: Vec<Vec<String>>,
     /// The unit that is enabled, started, and restarted after a change: `etcd.service`.

@@ -212,6 +212,7 @@ pub(crate) fn empty(name: &'static str) -> Component {
         prunes: None,
         certificates: Vec::new(),
         sysctls: &[],
+        trials: Vec::new(),
         commands: Vec::new(),
         unit: None,
         ready: None,

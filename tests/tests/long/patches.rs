@@ -17,6 +17,8 @@ use crate::provision;
 /// It reports its version and manages running containers, and creates none.
 const BROKEN_RUNC: &[u8] =
     b"#!/bin/sh\ncase \" $* \" in *\" create \"*) exit 1 ;; esac\nexec /root/runc \"$@\"\n";
+/// It only reports its version.
+const DEAD_RUNC: &[u8] = b"#!/bin/sh\n[ \"$1\" = --version ] && exec /root/runc --version\n";
 const WORKERS: [&str; 2] = ["w1", "w2"];
 
 #[test]
@@ -36,6 +38,13 @@ fn a_broken_runtime_stops_at_one_worker_and_a_fix_runs() {
             .unwrap();
     }
     let mut checks = Checks::default();
+
+    use_bundle(&mut site, &bundle, &plan, "dead", &[("runc", DEAD_RUNC)]);
+    checks.run(|| {
+        let output = provision(&site, "apply --yes", 1);
+        assert!(output.contains("runc does not work on w1"), "{output}");
+        assert_eq!(WORKERS.map(|it| is_broken(&site, it)), [false, false]);
+    });
 
     use_bundle(
         &mut site,

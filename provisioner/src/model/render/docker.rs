@@ -47,6 +47,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 ),
             ),
         ],
+        trials: vec![images::runc_trial(context)],
         prunes: Some(image_pulls::DIRECTORY),
         unit: Some("docker.service"),
         ready: Some(Probe::Command(images::start_container(context, true))),

@@ -153,6 +153,17 @@ exec 9>/run/docker/gatehouse-check.lock && flock 9 || exit
     .into()
 }
 
+/// Running containers call whichever runc is installed, so one that cannot even read their state would stop them.
+pub(super) fn runc_trial(context: &Context<'_>) -> (String, Vec<String>) {
+    let root = match context.stack.runtime {
+        Runtime::Containerd => "/run/containerd/runc/k8s.io",
+        Runtime::Docker => "/run/docker/runtime-runc/moby",
+    };
+    let script = r#""$2" --version && { [ ! -d "$1" ] || "$2" --root "$1" list --quiet; }"#;
+    let command = ["sh", "-c", script, "sh", root].map(str::to_owned);
+    (layout::program("runc"), command.into())
+}
+
 /// A reference as containerd stores it: `nginx:1` is `docker.io/library/nginx:1`.
 fn full_name(reference: &str) -> String {
     match reference.split_once('/') {
