@@ -277,11 +277,9 @@ impl Downstream for Http3Client<'_> {
     }
 
     fn discard_body(&mut self, cx: &mut Context<'_>) {
-        while !self.has_input_ended
-            && let Poll::Ready(Ok((_, is_last))) = self.stream.poll_read(READ_BYTES, cx)
-        {
-            self.has_input_ended = is_last;
-        }
+        while !self.is_request_complete
+            && matches!(self.poll_piece(READ_BYTES, cx), Poll::Ready(Ok(_)))
+        {}
     }
 }
 
