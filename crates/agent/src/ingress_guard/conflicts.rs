@@ -189,14 +189,14 @@ pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use serde_json::json;
 
     use super::*;
 
     const ALLOW: &str = PROTECTIONS[0];
 
-    pub fn ingress(name: &str, created: &str, path: &str, annotations: Value) -> Value {
+    pub(crate) fn ingress(name: &str, created: &str, path: &str, annotations: Value) -> Value {
         let rule = json!({"host": "login.example", "http": {"paths": [{"path": path}]}});
         let mut metadata =
             json!({"namespace": "shop", "name": name, "uid": name, "creationTimestamp": created});
@@ -204,12 +204,12 @@ pub(super) mod tests {
         json!({"metadata": metadata, "spec": {"ingressClassName": CLASS, "rules": [rule]}})
     }
 
-    pub fn served(mut ingress: Value) -> Value {
+    pub(crate) fn served(mut ingress: Value) -> Value {
         ingress["status"] = json!({"loadBalancer": {"ingress": [{"hostname": "a"}]}});
         ingress
     }
 
-    pub fn event(uid: &str, version: u32, reason: &str, message: &str) -> Value {
+    pub(crate) fn event(uid: &str, version: u32, reason: &str, message: &str) -> Value {
         let severity = if reason == "AddedOrUpdated" {
             "Normal"
         } else {
