@@ -40,6 +40,8 @@ pub const WIREGUARD: u16 = 51820;
 pub const VOLUME_EXPORT: u16 = 10270;
 /// On a master's loopback: the relay from which its API server gets the OIDC provider's keys.
 pub const OIDC_RELAY: u16 = 10271;
+/// Where routers reach a worker's LoadBalancer Services, by mutual TLS.
+pub const TCP_RELAY: u16 = 10272;
 
 /// The isolated ports that routers connect to.
 pub const ROUTED: [u16; 3] = [API_SERVER, INGRESS_HTTP, INGRESS_HTTPS];

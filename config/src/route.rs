@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 pub use address_list::AddressList;
 pub use endpoint::{Endpoint, EndpointAddress};
 pub use header_rules::HeaderRules;
-pub use host_match::zone_covers;
+pub use host_match::{PortRule, zone_covers};
 pub use owners::{Claim, Conflict, conflicts, owners};
 pub use policy::{RouteOptions, RoutePolicy};
 pub use protocol::UpstreamProtocol;
-pub(crate) use protocol::not_with_passthrough;
+pub(crate) use protocol::{needs_passthrough, not_with_passthrough, refuse_terminated_tls};
 
 pub use self::fields::RouteFile;
 use crate::document::Position;
@@ -81,6 +81,8 @@ pub enum HostMatch {
     /// and never for a dot, as in a certificate (RFC 9525, section 6.3). Holds what follows the
     /// star, lower case, starting with `-` or `.`.
     Suffix(String),
+    /// `tcp:2222`: every connection to this port of the routers. It matches no host name.
+    Port(PortRule),
 }
 
 /// A group of endpoints that are interchangeable.

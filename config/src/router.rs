@@ -5,9 +5,10 @@ mod cdn;
 mod error_page;
 mod fields;
 mod registry;
+mod tcp;
 mod tracing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ pub use cdn::TrustedCdn;
 pub use error_page::ErrorPage;
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
 pub(crate) use registry::{StoreKind, StoreUser};
+pub use tcp::TcpPorts;
 pub use tracing::Tracing;
 
 pub use self::fields::Certificates;
@@ -36,6 +38,8 @@ pub struct RouterConfig {
     pub https: HttpsListener,
     /// Where PostgreSQL clients reach passthrough routes. Empty by default.
     pub postgres: Vec<SocketAddr>,
+    /// The ports for `tcp:PORT` routes. None by default.
+    pub tcp: TcpPorts,
     /// Certificate files. May be absent only with `acme`.
     pub certificates: Option<Certificates>,
     /// Automatic certificates.
@@ -90,6 +94,18 @@ impl RouterConfig {
     #[must_use]
     pub fn routes_of_refused(text: &str, file: &Path) -> Vec<PathBuf> {
         reader::read_field(text, file, "routes", &list(FilePath)).unwrap_or_default()
+    }
+
+    /// Each of the `tcp` ports, on each IP address of the HTTPS listener.
+    #[must_use]
+    pub fn tcp_addresses(&self) -> BTreeSet<SocketAddr> {
+        let on_all = |port| {
+            self.https
+                .addresses
+                .iter()
+                .map(move |it| SocketAddr::new(it.ip(), port))
+        };
+        self.tcp.all().into_iter().flat_map(on_all).collect()
     }
 
     /// Where what was last good of each file is kept: `state`, or else that of the registry.
@@ -182,6 +198,8 @@ pub struct Timeouts {
     pub upstream_idle: Duration,
     /// An upgraded connection without a byte. 1 h.
     pub upgraded_idle: Duration,
+    /// A connection to a TCP port or to the PostgreSQL listener without a byte. 24 h.
+    pub tcp_idle: Duration,
     /// How long an endpoint that failed is ejected the first time. 5 s.
     pub endpoint_rest: Duration,
     /// How long an endpoint takes to get its full share of requests after an ejection. 10 s.
@@ -193,6 +211,18 @@ pub struct Timeouts {
     pub drain: Duration,
     /// How long the old process keeps busy connections after a binary upgrade. `drain` if that is set, or else 24 h.
     pub upgrade_drain: Duration,
+}
+
+impl Timeouts {
+    /// The timeouts of a TCP session, in which a pause is normal whichever side makes it.
+    #[must_use]
+    pub fn for_tcp(&self) -> Self {
+        Self {
+            upgraded_idle: self.tcp_idle,
+            body_idle: self.tcp_idle,
+            ..self.clone()
+        }
+    }
 }
 
 /// `limits:`, how large things may be.

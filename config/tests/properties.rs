@@ -191,6 +191,7 @@ fn within(narrow: &HostMatch, wide: &HostMatch) -> bool {
     match narrow {
         HostMatch::Exact(name) => wide.matches(name.as_str()),
         HostMatch::Suffix(suffix) => wide.matches(&format!("q{suffix}")),
+        HostMatch::Port(_) => false,
     }
 }
 

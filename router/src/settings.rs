@@ -17,6 +17,8 @@ pub struct Settings {
     pub https_port: u16,
     /// Whether HTTP/2 is offered by ALPN.
     pub http2: bool,
+    /// Whether HTTP/3 is switched on.
+    pub http3: bool,
     /// Peers whose forwarding headers are kept.
     pub trusted_proxies: Vec<IpRange>,
     /// Peers that report the client's address in a header.

@@ -108,6 +108,19 @@ impl PortRange {
         (self.first..=self.last).contains(&port)
     }
 
+    /// A field that holds a port or a range.
+    pub(crate) fn kind() -> TextOrNumber<Self> {
+        TextOrNumber {
+            text: text(
+                "a port or port range",
+                Some("^[0-9]+(-[0-9]+)?$"),
+                Self::parse,
+            ),
+            number: |port| Self::parse(&port.to_string()),
+            range: (1, 65_535),
+        }
+    }
+
     fn parse(text: &str) -> Result<Self, InvalidValue> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         match (first.parse(), last.parse()) {
@@ -152,15 +165,6 @@ impl TryFrom<Written> for PortRange {
 impl Mapping for Expose {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let name = f.optional("name", "Short name for `nodeguard explain`.", label());
-        let range = TextOrNumber {
-            text: text(
-                "a port or port range",
-                Some("^[0-9]+(-[0-9]+)?$"),
-                PortRange::parse,
-            ),
-            number: |port| PortRange::parse(&port.to_string()),
-            range: (1, 65_535),
-        };
         let protocol = f.defaulted(
             "protocol",
             "`tcp`, `udp`, `sctp`, `icmp` (with ICMPv6), `vrrp`, `esp`, `ah`, `gre`, or an IP protocol number.",
@@ -175,7 +179,7 @@ impl Mapping for Expose {
         let ranges = f.required_if(has_ports,
             "ports",
             "Ports or port ranges, such as `30000-30100`. Required for TCP, UDP and SCTP. Isolated ports are not allowed.",
-            list(placed(range)).of_length(1..=64),
+            list(placed(PortRange::kind())).of_length(1..=64),
         );
         let from = f.required(
             "from",

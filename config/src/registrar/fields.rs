@@ -13,7 +13,10 @@ use crate::reader::kinds::{
     Boolean, FilePath, Placed, choice, integer, list, mapping, placed, refuse_twice, text, values,
 };
 use crate::reader::{Fields, Mapping};
-use crate::route::{Endpoint, HostMatch, RoutePolicy, UpstreamProtocol, not_with_passthrough};
+use crate::route::{
+    Endpoint, HostMatch, RoutePolicy, UpstreamProtocol, needs_passthrough, not_with_passthrough,
+    refuse_terminated_tls,
+};
 
 impl Mapping for RegistrarConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
@@ -207,8 +210,10 @@ impl Mapping for Announcement {
         }
         let weight = Endpoint::weight(f);
         let check = f.required("check", "The endpoint's health check.", mapping::<Check>());
-        if protocol.is_some_and(UpstreamProtocol::is_passthrough) && matches!(tls, Some(Some(_))) {
-            f.refuse("tls", not_with_passthrough());
+        if protocol.is_some_and(UpstreamProtocol::is_passthrough) {
+            refuse_terminated_tls(f, tls.as_ref().and_then(Option::as_ref));
+        } else if protocol.is_some() && host.as_ref().is_some_and(|it| it.port().is_some()) {
+            f.refuse("host", needs_passthrough());
         }
         if let Some(endpoint) = &endpoint
             && endpoint.value.ip().is_unspecified()

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::endpoint::ShortOrLong;
 use super::{
     Endpoint, EndpointCheck, HostMatch, Route, RoutePolicy, Upstream, UpstreamProtocol,
-    UpstreamTls, UpstreamTrust, not_with_passthrough,
+    UpstreamTls, UpstreamTrust, needs_passthrough, not_with_passthrough, refuse_terminated_tls,
 };
 use crate::document::Position;
 use crate::error::{InvalidValue, quoted};
@@ -109,9 +109,7 @@ impl Mapping for ReadUpstream {
             refuse_twice(f, endpoints, "this endpoint", |it| it.address.clone());
         }
         if protocol.is_some_and(UpstreamProtocol::is_passthrough) {
-            if let Some(Some(_)) = tls {
-                f.refuse("tls", not_with_passthrough());
-            }
+            refuse_terminated_tls(f, tls.as_ref().and_then(Option::as_ref));
             if let Some(Some(EndpointCheck { path: Some(_), .. })) = check {
                 let reason = InvalidValue::new("`path` cannot be used with `passthrough`");
                 f.refuse(
@@ -244,7 +242,7 @@ impl Mapping for ReadRoute {
         let host = f.required(
             "host",
             "A host name, or a wildcard: `*` followed by `-` or `.` and at least two labels. The \
-             `*` matches one or more characters, but never a dot.",
+             `*` matches one or more characters, but never a dot. `tcp:PORT` is a TCP port.",
             placed(HostMatch::kind()),
         );
         let upstream = f.required(
@@ -260,7 +258,7 @@ impl Mapping for ReadRoute {
         );
         let policy = RoutePolicy::fields(f);
         if let (Some(host), Some(true)) = (&host, shared)
-            && matches!(host.value, HostMatch::Exact(_))
+            && !matches!(host.value, HostMatch::Suffix(_))
         {
             let reason = InvalidValue::new("only a wildcard can be shared, not an exact name");
             f.refuse("shared", reason.help("remove the field, or use a wildcard"));
@@ -298,10 +296,13 @@ fn reject_http_options(
 ) {
     let relayed = upstreams.iter().filter(|it| it.1.protocol.is_passthrough());
     let relayed: HashSet<_> = relayed.map(|it| &it.0).collect();
-    for route in routes
-        .iter()
-        .filter(|it| relayed.contains(&it.upstream.value))
-    {
+    for route in routes {
+        if !relayed.contains(&route.upstream.value) {
+            if route.host.value.port().is_some() {
+                f.refuse_item(&route.upstream, needs_passthrough());
+            }
+            continue;
+        }
         for option in route.policy.http_only() {
             let mut reason = not_with_passthrough();
             reason.message = format!("`{option}` {}", reason.message);

@@ -78,7 +78,7 @@ pub fn conflicts(claims: &[Claim<'_>]) -> Vec<Conflict> {
     let mut repeated = HashSet::new();
     for (second, claim) in claims.iter().enumerate() {
         let place = match claim.host {
-            HostMatch::Exact(name) => exact.entry(name.as_str()),
+            HostMatch::Exact(_) | HostMatch::Port(_) => exact.entry(claim.host.without_star()),
             HostMatch::Suffix(suffix) => suffixes.entry(suffix),
         };
         match place {

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::UpstreamTls;
 use crate::error::InvalidValue;
 use crate::reader::Fields;
 use crate::reader::kinds::{Boolean, choice};
@@ -56,8 +57,7 @@ impl UpstreamProtocol {
         );
         let passthrough = f.defaulted(
             "passthrough",
-            "Relay TLS connections by server name (SNI) without decrypting them. The endpoints \
-             terminate TLS.",
+            "Relay connections unchanged: TLS by its server name (SNI), or any protocol on a TCP port.",
             Boolean,
             json!(false),
         );
@@ -88,4 +88,17 @@ impl UpstreamProtocol {
 pub(crate) fn not_with_passthrough() -> InvalidValue {
     InvalidValue::new("cannot be used with `passthrough`")
         .help("remove it: the client and the endpoint negotiate TLS and HTTP themselves")
+}
+
+/// The error for a TCP port that leads to an HTTP upstream.
+pub(crate) fn needs_passthrough() -> InvalidValue {
+    InvalidValue::new("a TCP port needs `passthrough: true`")
+}
+
+/// With passthrough, `tls` is a tunnel around the client's bytes. It must be mutual, so that nobody takes it for the client's TLS.
+pub(crate) fn refuse_terminated_tls(f: &mut Fields<'_>, tls: Option<&UpstreamTls>) {
+    if tls.is_some_and(|it| !it.client_certificate) {
+        let help = "remove it, or set `client_certificate: true` to tunnel the connection through mutual TLS";
+        f.refuse("tls", not_with_passthrough().help(help));
+    }
 }

@@ -255,6 +255,7 @@ fn certificate_name(value: &str) -> Result<HostMatch, InvalidValue> {
             let message = format!("a certificate cannot list {}", quoted(value));
             Err(InvalidValue::new(message).help(format!("write `*.{parent}`, which covers it")))
         }
+        HostMatch::Port(_) => Err(InvalidValue::new("a certificate cannot list a port")),
         name => Ok(name),
     }
 }

@@ -10,8 +10,8 @@ use serde_json::json;
 use super::acme::AcmeConfig;
 use super::registry::ReadRegistry;
 use super::{
-    ErrorPage, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, Timeouts,
-    TlsVersion, Tracing, TrustedCdn,
+    ErrorPage, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, TcpPorts,
+    Timeouts, TlsVersion, Tracing, TrustedCdn,
 };
 use crate::error::{InvalidValue, quoted};
 use crate::limits::{TenantLimits, body_size};
@@ -50,6 +50,12 @@ impl Mapping for RouterConfig {
             "postgres",
             "The PostgreSQL listener. It relays each client to the passthrough route of its server name (SNI).",
             mapping::<ReadPostgres>(),
+            json!({}),
+        );
+        let tcp = f.defaulted(
+            "tcp",
+            "TCP ports for routes whose host is `tcp:PORT`. The router listens on them at the IP addresses of `https`.",
+            mapping::<TcpPorts>(),
             json!({}),
         );
         let acme = f.optional(
@@ -204,12 +210,23 @@ impl Mapping for RouterConfig {
             .chain(admin.iter().flatten())
             .chain(readiness.iter().flatten())
             .chain(registry.iter().flatten().flat_map(|read| &read.listeners));
-        refuse_overlaps(f, listeners.collect());
+        let listeners = Vec::from_iter(listeners);
+        for &listener in &listeners {
+            if tcp
+                .as_ref()
+                .is_some_and(|it| it.contains(listener.value.port()))
+            {
+                let message = format!("port {} is also in `tcp`", listener.value.port());
+                f.refuse_item(listener, InvalidValue::new(message).help("remove it there"));
+            }
+        }
+        refuse_overlaps(f, listeners);
 
         Some(Self {
             http: http?.into(),
             https: https?.into(),
             postgres: values(postgres?.addresses),
+            tcp: tcp?,
             certificates: certificates?,
             acme: acme?,
             routes: values(routes?),
@@ -370,6 +387,14 @@ impl Mapping for Timeouts {
             duration().usually(10 * SECOND, DAY),
             json!("1h"),
         );
+        let tcp_idle = f.defaulted(
+            "tcp_idle",
+            "Idle timeout of a connection to a TCP port or to the PostgreSQL listener.",
+            duration()
+                .within(SECOND, 30 * DAY)
+                .usually(10 * SECOND, 30 * DAY),
+            json!("24h"),
+        );
         let ejection = f.inherited(
             "ejection",
             "How long a failed endpoint is ejected. Each further failure doubles the time, up to a \
@@ -432,6 +457,7 @@ impl Mapping for Timeouts {
             upstream_idle: upstream_idle?,
             response_idle: response_idle?,
             upgraded_idle: upgraded_idle?,
+            tcp_idle: tcp_idle?,
             endpoint_rest: ejection?.unwrap_or(endpoint_rest?),
             slow_start: slow_start?,
             drain_delay: drain_delay?,

@@ -36,6 +36,8 @@ pub enum Capability {
     Http3,
     /// The router has the setting `postgres`.
     Postgres,
+    /// The router has the setting `tcp`, and the agent publishes LoadBalancer Services.
+    TcpPorts,
 }
 
 impl Capability {
@@ -57,6 +59,7 @@ impl Capability {
             Self::IngressGuard => "ingress-guard",
             Self::Http3 => "http3",
             Self::Postgres => "postgres",
+            Self::TcpPorts => "tcp-ports",
         }
     }
 }

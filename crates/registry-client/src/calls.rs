@@ -14,6 +14,7 @@ use super::connection::Question;
 use super::{Answer, Client, ClientError, DEADLINE, Events, MAX_ANSWER, MAX_LIST, tag_of};
 use crate::limits::{LimitsPage, LimitsSpec, TenantLimits};
 use crate::mutual_tls::{ClientCa, ClientCaRotated, EndpointRoutes, ProbeSpec, Probed};
+use crate::ports::{PortLease, Ports};
 use crate::types::{
     Announced, Announcement, Health, HostCoverage, Instance, Instances, NewToken, Revoked, Route,
     RouteSpec, Routes, Token, TokenSpec, Tokens, Zone, ZonePut, ZoneSpec, ZoneTaken, Zones,
@@ -187,6 +188,22 @@ impl Client {
     ) -> Result<ZoneTaken, ClientError> {
         let mut question = plain(Method::DELETE, zone_path(tenant, pattern, evict));
         question.fields.extend(self.field_of(precondition)?);
+        self.json(question, MAX_ANSWER, DEADLINE).await
+    }
+
+    /// A tenant's TCP ports. A registry that is too old for them responds with 404.
+    pub async fn ports(&self, tenant: &str) -> Result<Ports, ClientError> {
+        let question = plain(Method::GET, format!("/v1/ports/{}", encoded(tenant)));
+        self.json(question, MAX_ANSWER, DEADLINE).await
+    }
+
+    /// Leases a TCP port from the pool, and returns all of the tenant's.
+    pub async fn lease_port(&self, tenant: &str, lease: &PortLease) -> Result<Ports, ClientError> {
+        let question = with_body(
+            Method::POST,
+            format!("/v1/ports/{}", encoded(tenant)),
+            lease,
+        );
         self.json(question, MAX_ANSWER, DEADLINE).await
     }
 

@@ -18,6 +18,7 @@ pub mod jitter;
 pub mod limits;
 pub mod mutual_tls;
 pub mod named;
+pub mod ports;
 pub mod reason;
 mod runtime;
 #[cfg(any(test, feature = "scripted"))]

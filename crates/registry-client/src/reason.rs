@@ -30,6 +30,10 @@ pub const TOO_MANY_INSTANCES: &str = "too-many-instances";
 pub const TOO_MANY_ENDPOINTS: &str = "too-many-endpoints";
 /// 409: the records of the tenant's routes and instances are as large as they may be together.
 pub const TOO_MUCH_DATA: &str = "too-much-data";
+/// 409: the tenant has as many TCP ports as it may.
+pub const TOO_MANY_PORTS: &str = "too-many-ports";
+/// 409: the TCP port is taken, in quarantine or not offered, or the pool has no free one.
+pub const PORT_UNAVAILABLE: &str = "port-unavailable";
 /// 412: it is not as `If-Match` or `If-None-Match` wants it.
 pub const CHANGED: &str = "changed";
 /// 400, 415 or 422: the request is not what the API takes.

@@ -45,7 +45,7 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 5, maximum = 3600)]
     pub ttl: Option<u32>,
-    /// Relay TLS connections by server name (SNI) without decrypting them. Excludes `tls`, the protocol `http2` and a check's `path`.
+    /// Relay connections unchanged: TLS by its server name (SNI), or any protocol on a TCP port. Excludes `tls` without a client certificate, the protocol `http2` and a check's `path`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passthrough: bool,
     /// With `passthrough`: send the client's address in a PROXY protocol version 2 header.
@@ -206,7 +206,7 @@ pub struct AnnouncedRoute {
     /// Whether other tenants may own more specific hosts under this wildcard.
     #[serde(default)]
     pub shared: bool,
-    /// Relay TLS connections by server name (SNI) without decrypting them. Excludes `tls`, the protocol `http2` and a check's `path`.
+    /// Relay connections unchanged: TLS by its server name (SNI), or any protocol on a TCP port. Excludes `tls` without a client certificate, the protocol `http2` and a check's `path`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passthrough: bool,
     /// With `passthrough`: send the client's address in a PROXY protocol version 2 header.

@@ -14,6 +14,7 @@ mod hosts;
 mod instances;
 mod limits;
 mod pages;
+mod ports;
 mod queries;
 mod responses;
 mod routes;
@@ -31,6 +32,7 @@ use axum::extract::State;
 use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::response::Response;
 use axum::routing::get;
+use config::router::TcpPorts;
 use utoipa::OpenApi;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa_axum::router::OpenApiRouter;
@@ -54,6 +56,10 @@ pub struct Api {
     pub endpoints: Arc<dyn Endpoints>,
     /// What one tenant may have.
     pub quota: Quota,
+    /// This router's TCP ports.
+    pub tcp: TcpPorts,
+    /// The port of its PostgreSQL listener.
+    pub postgres: Option<u16>,
     /// Announcements that wait.
     pub queue: Queue,
 }
@@ -107,6 +113,7 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
             (name = "instances", description = "Announcements from registrars"),
             (name = "routes", description = "Routes that the routers serve"),
             (name = "zones", description = "Host names and addresses that operators lease to tenants"),
+            (name = "ports", description = "TCP ports that tenants lease"),
             (name = "limits", description = "Traffic limits that operators set for tenants"),
             (name = "tokens", description = "Tenant credentials"),
             (name = "client-ca", description = "The CAs of the certificates that routers present to endpoints"),
@@ -139,6 +146,7 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(instances::put, instances::delete))
         .routes(routes!(zones::list))
         .routes(routes!(zones::get, zones::put, zones::delete))
+        .routes(routes!(ports::list, ports::lease))
         .routes(routes!(limits::list))
         .routes(routes!(limits::put, limits::delete))
         .routes(routes!(tokens::list, tokens::create))

@@ -8,6 +8,7 @@
 //! route/<reversed rule>/<tenant>/<source>   RouteSource   source: an instance, or @api
 //! instance/<tenant>/<instance>              Instance
 //! zone/<tenant>/<reversed pattern>          Zone
+//! released/<port>                           ReleasedPort
 //! limits/<tenant>                           Limits
 //! token/<id>                                Token
 //! ticket/secrets                            TicketSecrets
@@ -72,6 +73,8 @@ pub enum Key<'a> {
         /// The names it covers, as in a host rule.
         pattern: HostMatch,
     },
+    /// Who had a TCP port last.
+    ReleasedPort(u16),
     /// The traffic limits of a tenant.
     Limits(&'a str),
     /// A token.
@@ -122,6 +125,7 @@ impl<'a> Key<'a> {
                 let pattern = HostMatch::parse(&reversed(pattern)).ok()?;
                 Some(Self::Zone { tenant, pattern })
             }
+            "released" => rest.parse().ok().map(Self::ReleasedPort),
             "limits" => Some(Self::Limits(rest)),
             "token" => Some(Self::Token(rest)),
             "acme" if rest.starts_with("name/") => Some(Self::AcmeName),
@@ -196,6 +200,18 @@ pub fn sources(host: &HostMatch) -> Range {
 #[must_use]
 pub fn zones(tenant: &str) -> Range {
     Range::prefix(&format!("zone/{tenant}/"))
+}
+
+/// Who had a TCP port last.
+#[must_use]
+pub fn released_port(port: u16) -> String {
+    format!("released/{port}")
+}
+
+/// Every released port.
+#[must_use]
+pub fn released_ports() -> Range {
+    Range::prefix("released/")
 }
 
 /// Every zone.

@@ -122,6 +122,15 @@ pub struct Zone {
     pub options: RoutePolicy,
 }
 
+/// A TCP port whose zone was deleted. The record stays until the port is leased again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasedPort {
+    /// Who had it.
+    pub tenant: String,
+    /// When it was released, in seconds since 1970.
+    pub at: u64,
+}
+
 /// The traffic limits that the operator has set for a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {

@@ -457,7 +457,7 @@ impl View {
             },
             // Routers with `acme:` follow these separately.
             Some(Key::Acme | Key::AcmeName | Key::ClientCa) => Ok(()),
-            Some(Key::EtcdUsers) => Ok(()),
+            Some(Key::EtcdUsers | Key::ReleasedPort(_)) => Ok(()),
             Some(Key::StoreFormat) if keys::knows_format(&entry.value) => Ok(()),
             Some(Key::StoreFormat) => Err(
                 "marks the store as managed by a newer version: this router will not change it"
@@ -581,8 +581,14 @@ impl View {
                 changes.store_id = true;
                 self.store_id = None;
             }
-            Some(Key::StoreFormat | Key::Acme | Key::AcmeName | Key::ClientCa | Key::EtcdUsers) => {
-            }
+            Some(
+                Key::StoreFormat
+                | Key::Acme
+                | Key::AcmeName
+                | Key::ClientCa
+                | Key::EtcdUsers
+                | Key::ReleasedPort(_),
+            ) => {}
         }
     }
 
@@ -715,10 +721,7 @@ fn bytes_of(entry: &KeyValue) -> u32 {
 }
 
 fn is_within(host: &HostMatch, suffix: &str) -> bool {
-    match host {
-        HostMatch::Exact(name) => name.as_str().ends_with(suffix),
-        HostMatch::Suffix(own) => own.as_str().ends_with(suffix),
-    }
+    host.without_star().ends_with(suffix)
 }
 
 /// A panic while it was changed may have left out a change; the next listing mends that.

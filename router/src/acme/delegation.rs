@@ -33,7 +33,7 @@ pub(super) async fn alias(context: &Context, wanted: &Wanted) -> Option<String> 
 fn allowed_aliases(name: &str, dns_names: &[HostMatch]) -> Vec<String> {
     let alias = |listed: &HostMatch| match listed {
         HostMatch::Suffix(zone) => Some(format!("{name}._acme-challenge{zone}.")),
-        HostMatch::Exact(_) => None,
+        HostMatch::Exact(_) | HostMatch::Port(_) => None,
     };
     dns_names.iter().filter_map(alias).collect()
 }

@@ -106,6 +106,7 @@ fn served(snapshot: &Snapshot, rule: &HostMatch, now: u64) -> Option<Validity> {
             snapshot.automatic.select(&host)?.certificates().first()?
         }
         HostMatch::Suffix(_) => snapshot.automatic.get(&rule.to_string())?,
+        HostMatch::Port(_) => return None,
     };
     let validity = Validity {
         not_before: certificate.not_before().try_into().unwrap_or(0),

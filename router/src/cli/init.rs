@@ -149,7 +149,12 @@ fn complete(
 }
 
 fn host(text: &str) -> Result<HostMatch, String> {
-    HostMatch::parse(text).map_err(|wrong| wrong.to_string())
+    match HostMatch::parse(text).map_err(|wrong| wrong.to_string())? {
+        HostMatch::Port(_) => {
+            Err("must be a host name: add TCP ports to the files afterwards".to_owned())
+        }
+        name => Ok(name),
+    }
 }
 
 impl Made {

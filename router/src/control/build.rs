@@ -257,10 +257,18 @@ pub(super) fn read(
                 .to_owned(),
         );
     }
+    let tcp_timeouts = router.timeouts.for_tcp();
     for LoadedRoutes { file, content, .. } in &routes {
         for route in content.iter().flat_map(|it| &it.routes) {
-            for (option, bound) in route.policy.capped(&router.timeouts, &router.limits) {
-                let (file, line) = (file.display(), route.position.line);
+            let (file, line) = (file.display(), route.position.line);
+            let timeouts = match route.host.port() {
+                Some(_) => &tcp_timeouts,
+                None => &router.timeouts,
+            };
+            if let Some(port) = route.host.port().filter(|it| !router.tcp.contains(*it)) {
+                warnings.push(format!("{file}:{line}: the router does not listen on port {port}: add it to `tcp.ports`"));
+            }
+            for (option, bound) in route.policy.capped(timeouts, &router.limits) {
                 warnings.push(format!(
                     "{file}:{line}: {option}: exceeds the router's {bound}, which applies instead"
                 ));
@@ -444,6 +452,7 @@ pub(super) fn settings(router: &RouterConfig, error_pages: ErrorPages) -> Settin
         redirect: router.http.redirect,
         https_port: router.http.https_port,
         http2: router.https.http2,
+        http3: router.https.http3,
         trusted_proxies: router.trusted_proxies.clone(),
         trusted_cdns: router.trusted_cdns.clone(),
         error_pages,

@@ -16,6 +16,7 @@ pub(super) fn needs_restart(started: &RouterConfig, now: &RouterConfig) -> Vec<&
         ),
         ("https.http3", started.https.http3 != now.https.http3),
         ("postgres.addresses", started.postgres != now.postgres),
+        ("tcp", started.tcp != now.tcp),
         ("workers", started.workers != now.workers),
         ("admin", started.admin != now.admin),
         ("readiness", started.readiness != now.readiness),

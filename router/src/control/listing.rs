@@ -87,7 +87,9 @@ pub fn first_routes(snapshot: &Snapshot, most: usize) -> Vec<ListedRoute> {
 /// Exact names come before suffixes, which have at most 253 characters.
 fn order(target: &RouteTarget) -> (Reverse<usize>, &str) {
     match &target.host {
-        HostMatch::Exact(name) => (Reverse(usize::MAX), name.as_str()),
+        HostMatch::Exact(_) | HostMatch::Port(_) => {
+            (Reverse(usize::MAX), target.host.without_star())
+        }
         HostMatch::Suffix(suffix) => (Reverse(suffix.len()), suffix),
     }
 }

@@ -198,7 +198,7 @@ impl RegistryRules {
             .filter(|it| !it.shared)
             .filter_map(|it| match &it.host {
                 HostMatch::Suffix(suffix) => Some(suffix.as_str()),
-                HostMatch::Exact(_) => None,
+                HostMatch::Exact(_) | HostMatch::Port(_) => None,
             })
             .collect();
         if !suffixes.is_empty() && self.in_force > 0 {

@@ -1,4 +1,4 @@
-//! TLS passthrough: a client's connection is relayed to an endpoint, which terminates TLS itself.
+//! Passthrough: a client's connection is relayed to an endpoint unchanged.
 //!
 //! For limits, endpoint selection, metrics and the access log, one connection counts as one request.
 
@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use config::router::Timeouts;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use self::relay::relay;
@@ -35,18 +36,28 @@ const INTERNAL_ERROR: [u8; 7] = [21, 3, 3, 0, 2, 2, 80];
 /// The status of a connection that reached an endpoint, as in NGINX's stream log.
 const RELAYED: u16 = 200;
 
-/// A client whose ClientHello names a passthrough route.
+/// A client of a passthrough route.
 pub(crate) struct Passing {
     pub(crate) tcp: ClientSocket,
     pub(crate) peer: SocketAddr,
     /// The address that the client connected to, if a load balancer named one.
     pub(crate) local: Option<SocketAddr>,
-    /// The server name in the ClientHello.
+    /// The server name in the ClientHello, or the port's rule.
     pub(crate) name: Box<str>,
     /// Everything that was read from the client so far.
     pub(crate) hello: Vec<u8>,
-    /// It began with PostgreSQL's SSLRequest, which the endpoint must get too.
-    pub(crate) requests_tls: bool,
+    pub(crate) start: Start,
+}
+
+/// How a connection began.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// With a ClientHello, on the HTTPS port.
+    Tls,
+    /// On the PostgreSQL listener. If it began with an SSLRequest, the endpoint must get one too.
+    Postgres { requests_tls: bool },
+    /// On a TCP port. Nothing was read, and either side may speak first.
+    Port,
 }
 
 /// Relays the connection until both sides have closed it, or it is idle for too long. A draining worker waits for it
@@ -59,10 +70,25 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
     }
     let gate = log.routed(&target, &client.name, &client.tcp, &worker);
     let admitted = policy::admit(&gate, settings, &target, client.peer.ip(), Framing::None);
+    let timeouts = match client.start {
+        Start::Tls => None,
+        _ => Some(Box::new(
+            target
+                .policy
+                .timeouts(&worker.settings().timeouts.for_tcp()),
+        )),
+    };
     drop(target);
     let result = match admitted {
         Ok((admitted, settings)) => {
-            forward(&mut client, &admitted, (&worker, &settings), &mut log).await
+            let timeouts = timeouts.as_deref().unwrap_or(settings.timeouts());
+            forward(
+                &mut client,
+                &admitted,
+                (&worker, &settings, timeouts),
+                &mut log,
+            )
+            .await
         }
         Err(answer) => Err(answer),
     };
@@ -71,8 +97,11 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
             403 => ACCESS_DENIED,
             _ => INTERNAL_ERROR,
         };
-        // Nothing was sent before, so the socket has room.
-        let sent = client.tcp.tcp().try_write(&alert).unwrap_or(0);
+        let sent = match client.start {
+            Start::Port => 0,
+            // Nothing was sent before, so the socket has room.
+            _ => client.tcp.tcp().try_write(&alert).unwrap_or(0),
+        };
         log.answered(&worker, answer, sent);
     }
     client.tcp.count_sent(log.response_bytes);
@@ -82,15 +111,15 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
 async fn forward(
     client: &mut Passing,
     admitted: &Admitted,
-    (worker, settings): (&Worker, &RequestSettings),
+    (worker, settings, timeouts): (&Worker, &RequestSettings, &Timeouts),
     log: &mut Transaction,
 ) -> Result<(), Answer> {
     let upstream = admitted.upstream();
     let hello = std::mem::take(&mut client.hello);
     let hello_bytes = hello.len() as u64;
-    let (mut opening, hello) = match client.requests_tls {
-        true => (postgres::SSL_REQUEST.to_vec(), Some(hello)),
-        false => (hello, None),
+    let (mut opening, hello) = match client.start {
+        Start::Postgres { requests_tls: true } => (postgres::SSL_REQUEST.to_vec(), Some(hello)),
+        _ => (hello, None),
     };
     if upstream.protocol.sends_proxy_header() {
         let local = client.local.or_else(|| client.tcp.tcp().local_addr().ok());
@@ -117,13 +146,14 @@ async fn forward(
                 .await?;
         log.attempted(worker, lease.address(), false);
         timer.set(settings.timeouts().handshake);
-        let mut reply = open(&mut lease.stream, &opening, &timer).await;
+        let awaits_reply = client.start != Start::Port;
+        let mut reply = open(&mut lease.stream, &opening, awaits_reply, &timer).await;
         if let (Some(hello), Ok(response)) = (&hello, &reply) {
             // Any client can name a route that is not a database, so this does not count against the endpoint.
             if *response != [postgres::ACCEPTED] {
                 return Err(Answer::new(502, "upstream-not-postgres-tls"));
             }
-            reply = open(&mut lease.stream, hello, &timer).await;
+            reply = open(&mut lease.stream, hello, true, &timer).await;
         }
         // The client's bytes may be why the endpoint closed, so that counts only in a series.
         let status = reply.is_ok().then_some(RELAYED);
@@ -143,9 +173,6 @@ async fn forward(
         }
     };
     drop((opening, hello));
-    let Stream::Plain(endpoint) = &mut lease.stream else {
-        return Err(Answer::new(502, "upstream-tls-failed"));
-    };
     worker.metrics.passthrough_open.increment();
     log.responded(RELAYED);
     log.transferred(worker, hello_bytes, 0);
@@ -156,10 +183,10 @@ async fn forward(
     };
     let ended = relay(
         &client.tcp,
-        endpoint,
+        &mut lease.stream,
         reply,
         &mut transfer,
-        settings.timeouts(),
+        timeouts,
         count,
     )
     .await;
@@ -170,10 +197,19 @@ async fn forward(
     Ok(())
 }
 
-/// Sends the beginning of the connection, and returns the first bytes of the endpoint's reply.
-async fn open(endpoint: &mut Stream, opening: &[u8], timer: &Timer) -> Result<Vec<u8>, Failure> {
+/// Sends the beginning of the connection, and returns the first bytes of the endpoint's reply if it `awaits_reply`.
+async fn open(
+    endpoint: &mut Stream,
+    opening: &[u8],
+    awaits_reply: bool,
+    timer: &Timer,
+) -> Result<Vec<u8>, Failure> {
     let exchange = async {
         endpoint.write_all(opening).await?;
+        endpoint.flush().await?;
+        if !awaits_reply {
+            return Ok(Vec::new());
+        }
         let mut reply = Vec::with_capacity(relay::COPY_BYTES);
         match endpoint.read_buf(&mut reply).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),

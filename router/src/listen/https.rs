@@ -10,7 +10,7 @@ use rustls::server::ClientHello;
 use rustls::{HandshakeKind, ProtocolVersion};
 
 use super::{proxied, refused_names};
-use crate::forward::passthrough::{self, Passing};
+use crate::forward::passthrough::{self, Passing, Start};
 use crate::forward::{self, Batched, Client};
 use crate::host::Host;
 use crate::observe::access_log::Tls;
@@ -45,11 +45,7 @@ async fn establish(
     };
     timer.set(worker.snapshot().settings.timeouts.handshake);
     let hello = step(Hello::read(&mut tcp), peer, &timer, &worker).await?;
-    let passthrough = hello.with_server_name(|name| {
-        let target = charge_to_name(&tcp, name, &worker)?;
-        let is_passthrough = target.upstream.protocol.is_passthrough();
-        is_passthrough.then(|| (target, name.into()))
-    });
+    let passthrough = hello.with_server_name(|name| passthrough_route(&tcp, name, &worker));
     if let Some((target, name)) = passthrough {
         let hello = hello.bytes;
         let client = Passing {
@@ -58,7 +54,7 @@ async fn establish(
             local,
             name,
             hello,
-            requests_tls: false,
+            start: Start::Tls,
         };
         return Some(Box::pin(passthrough::serve(client, target, worker)));
     }
@@ -112,6 +108,17 @@ pub(super) fn charge_to_name(
     let target = Arc::clone(worker.snapshot().route(&Host::parse(name).ok()?)?);
     socket.charge_to(&worker.pools.gate(&target.upstream).account);
     Some(target)
+}
+
+/// [`charge_to_name`], and the name's route if that is for passthrough.
+pub(super) fn passthrough_route(
+    socket: &ClientSocket,
+    name: &str,
+    worker: &Worker,
+) -> Option<(Arc<RouteTarget>, Box<str>)> {
+    let target = charge_to_name(socket, name, worker)?;
+    let is_passthrough = target.upstream.protocol.is_passthrough();
+    is_passthrough.then(|| (target, name.into()))
 }
 
 /// Runs a step of the handshake until the timeout or an eviction, and reports a failure.

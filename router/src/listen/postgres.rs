@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 
-use super::https::{charge_to_name, step};
+use super::https::{passthrough_route, step};
 use super::proxied;
-use crate::forward::passthrough::{self, Passing};
+use crate::forward::passthrough::{self, Passing, Start};
 use crate::postgres::{self, ACCEPTED, DECLINED, GSSENC_REQUEST, SSL_REQUEST};
 use crate::tls::{AcceptError, Hello};
 use crate::worker::{ClientSocket, Worker};
@@ -30,14 +30,7 @@ pub(crate) async fn serve(mut tcp: ClientSocket, peer: SocketAddr, worker: Rc<Wo
     let Some((hello, requests_tls)) = Box::pin(step(begin, peer, &timer, &worker)).await else {
         return;
     };
-    let route = hello.with_server_name(|name| {
-        let target = charge_to_name(&tcp, name, &worker)?;
-        target
-            .upstream
-            .protocol
-            .is_passthrough()
-            .then(|| (target, name.into()))
-    });
+    let route = hello.with_server_name(|name| passthrough_route(&tcp, name, &worker));
     let Some((target, name)) = route else {
         worker.metrics.refusals.increment("unknown-database");
         return Box::pin(hello.refuse(&mut tcp)).await;
@@ -48,7 +41,7 @@ pub(crate) async fn serve(mut tcp: ClientSocket, peer: SocketAddr, worker: Rc<Wo
         local,
         name,
         hello: hello.bytes,
-        requests_tls,
+        start: Start::Postgres { requests_tls },
     };
     passthrough::serve(client, target, worker).await;
 }

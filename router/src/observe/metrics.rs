@@ -60,6 +60,8 @@ labels! {
         Https = "https",
         /// The PostgreSQL listener.
         Postgres = "postgres",
+        /// A TCP port.
+        Tcp = "tcp",
     }
 }
 
@@ -90,7 +92,7 @@ labels! {
         Http2 = "h2",
         /// HTTP/3.
         Http3 = "h3",
-        /// TLS that is relayed to the endpoint; a connection counts as a request.
+        /// TLS or TCP that is relayed to the endpoint; a connection counts as a request.
         Passthrough = "passthrough",
     }
 }

@@ -53,7 +53,7 @@ impl RouteTarget {
 
     /// Whether the router terminates TLS for its names.
     pub fn needs_certificate(&self) -> bool {
-        !self.upstream.protocol.is_passthrough()
+        !self.upstream.protocol.is_passthrough() && self.host.port().is_none()
     }
 }
 
@@ -134,9 +134,8 @@ impl RouteTable {
     /// The rule that is written like this, if there is one.
     pub fn get(&self, rule: &HostMatch) -> Option<&Arc<RouteTarget>> {
         match rule {
-            HostMatch::Exact(name) => {
-                let name = name.as_str().as_bytes();
-                self.exact.find(self.hash_name(name), is(name))
+            HostMatch::Exact(_) | HostMatch::Port(_) => {
+                self.exact.find(self.hash_name(text(rule)), is(text(rule)))
             }
             HostMatch::Suffix(suffix) => self.get_suffix(suffix),
         }
@@ -176,8 +175,8 @@ impl RouteTable {
             });
         }
         match &target.host {
-            HostMatch::Exact(name) => {
-                let hash = self.hash_name(name.as_str().as_bytes());
+            HostMatch::Exact(_) | HostMatch::Port(_) => {
+                let hash = self.hash_name(text(&target.host));
                 self.exact.insert(hash, target);
             }
             HostMatch::Suffix(suffix) => {
@@ -201,7 +200,9 @@ impl RouteTable {
     pub fn remove(&mut self, rule: &HostMatch) -> Option<Arc<RouteTarget>> {
         let text = text(rule);
         match rule {
-            HostMatch::Exact(_) => self.exact.remove(self.hash_name(text), is(text)),
+            HostMatch::Exact(_) | HostMatch::Port(_) => {
+                self.exact.remove(self.hash_name(text), is(text))
+            }
             HostMatch::Suffix(_) => {
                 let (part, parent) = split_first_label(text);
                 let parent_hash = self.hash_name(parent);
@@ -303,10 +304,7 @@ fn named(wanted: &[u8]) -> impl Fn(&Arc<Parent>) -> bool {
 
 /// What a rule is compared by: the name, or what follows the star.
 fn text(rule: &HostMatch) -> &[u8] {
-    match rule {
-        HostMatch::Exact(name) => name.as_str().as_bytes(),
-        HostMatch::Suffix(suffix) => suffix.as_bytes(),
-    }
+    rule.without_star().as_bytes()
 }
 
 /// What stands before the first dot and what after it.

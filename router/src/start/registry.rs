@@ -141,6 +141,8 @@ pub(super) fn serve(
             instances: api.instances_per_tenant as usize,
             bytes: usize::try_from(api.bytes_per_tenant).unwrap_or(usize::MAX),
         },
+        tcp: control.started().tcp.clone(),
+        postgres: control.started().postgres.first().map(|it| it.port()),
         queue: Queue::default(),
     }));
     let mut listeners = Vec::new();

@@ -30,6 +30,10 @@ use crate::snapshot::Snapshot;
 use crate::timers::TICK;
 use crate::worker::Worker;
 
+/// How many workers accept on a TCP port. There can be thousands of ports, so they share its one socket, and all of them wake up
+/// for each connection.
+const WORKERS_PER_PORT: usize = 4;
+
 /// The running workers.
 pub(super) struct Workers {
     pub(super) drain: watch::Sender<Option<Drain>>,
@@ -102,6 +106,8 @@ pub(super) fn start(
         .workers
         .or_else(|| std::thread::available_parallelism().ok())
         .map_or(1, NonZeroUsize::get);
+    let (ports, per_port) = (config.tcp_addresses(), count.min(WORKERS_PER_PORT));
+    let descriptors = descriptors.saturating_sub(ports.len() * (1 + per_port));
     let budget = Arc::new(Budget::new(descriptors, count));
     let connections = budget.clients(config.limits.connections);
     if connections < config.limits.connections {
@@ -119,19 +125,19 @@ pub(super) fn start(
         (Listener::Postgres, &config.postgres),
     ] {
         for &address in addresses {
-            let sockets = listeners
-                .shared(address, count)
-                .and_then(|sockets| {
-                    for socket in &sockets {
-                        listen::probe_clients(socket, config.timeouts.client_keepalive)?;
-                        buffers::limit_unsent(socket)?;
-                        socket2::SockRef::from(socket).set_tcp_nodelay(true)?;
-                    }
-                    Ok(sockets)
-                })
-                .map_err(|error| StartError::Listen { address, error })?;
+            let sockets = listen_on(listeners, address, count, config)?;
             for (index, socket) in sockets.into_iter().enumerate() {
                 shares[index % count].push((kind, socket));
+            }
+        }
+    }
+    for (number, &address) in ports.iter().enumerate() {
+        for socket in listen_on(listeners, address, 1, config)? {
+            for index in number..number + per_port {
+                let copy = socket
+                    .try_clone()
+                    .map_err(|error| StartError::Listen { address, error })?;
+                shares[index % count].push((Listener::Tcp, copy));
             }
         }
     }
@@ -176,6 +182,24 @@ pub(super) fn start(
     })
 }
 
+/// At least `count` sockets, with the options that their connections inherit.
+fn listen_on(
+    listeners: &Listeners,
+    address: SocketAddr,
+    count: usize,
+    config: &RouterConfig,
+) -> Result<Vec<StdListener>, StartError> {
+    let sockets = listeners.shared(address, count).and_then(|sockets| {
+        for socket in &sockets {
+            listen::probe_clients(socket, config.timeouts.client_keepalive)?;
+            buffers::limit_unsent(socket)?;
+            socket2::SockRef::from(socket).set_tcp_nodelay(true)?;
+        }
+        Ok(sockets)
+    });
+    sockets.map_err(|error| StartError::Listen { address, error })
+}
+
 impl Workers {
     /// Waits until every worker has ended: after a drain, or because it failed.
     pub(super) fn join(self) -> io::Result<()> {
@@ -213,6 +237,11 @@ fn run(
                 Listener::Https => {
                     let serve =
                         move |tcp, peer, worker| listen::serve_https(tcp, peer, port, worker);
+                    spawn_local(listen::serve(listener, kind, worker, serve))
+                }
+                Listener::Tcp => {
+                    let serve =
+                        move |tcp, peer, worker| listen::serve_port(tcp, peer, port, worker);
                     spawn_local(listen::serve(listener, kind, worker, serve))
                 }
                 Listener::Postgres => spawn_local(listen::serve(

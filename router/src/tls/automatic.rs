@@ -105,6 +105,7 @@ impl AutomaticCertificates {
         let (exact, text) = match rule {
             HostMatch::Exact(name) => (self.exact.get(name.as_str()), name.as_str()),
             HostMatch::Suffix(suffix) => (None, suffix.as_str()),
+            HostMatch::Port(_) => return false,
         };
         let parent = text.split_once('.').map_or("", |(_, parent)| parent);
         let mut entries = exact.into_iter().chain(self.wildcards.get(parent));

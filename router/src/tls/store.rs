@@ -344,6 +344,7 @@ impl CertificateStore {
     /// star may stand for, or at least one of them.
     pub fn covers_some(&self, rule: &HostMatch) -> bool {
         match rule {
+            HostMatch::Port(_) => false,
             HostMatch::Exact(name) => {
                 let name = name.as_str();
                 let parent = name.split_once('.').map_or("", |(_, parent)| parent);
@@ -360,7 +361,7 @@ impl CertificateStore {
     /// Whether one certificate covers every name of a rule.
     pub fn covers_all(&self, rule: &HostMatch) -> bool {
         match rule {
-            HostMatch::Exact(_) => self.covers_some(rule),
+            HostMatch::Exact(_) | HostMatch::Port(_) => self.covers_some(rule),
             HostMatch::Suffix(suffix) => suffix
                 .split_once('.')
                 .is_some_and(|(_, parent)| self.wildcards.contains_key(parent)),

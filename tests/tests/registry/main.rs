@@ -10,6 +10,7 @@ mod etcd_store;
 mod limits;
 mod metrics;
 mod mutual_tls;
+mod ports;
 mod registrar;
 mod restore;
 mod route_options;

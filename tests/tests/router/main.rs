@@ -41,6 +41,7 @@ mod shares;
 mod slow_clients;
 mod streaming;
 mod targets;
+mod tcp_ports;
 mod tenant_limits;
 mod tls;
 mod tls_endpoints;

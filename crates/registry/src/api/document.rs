@@ -10,8 +10,8 @@ use crate::auth::guard::OPEN_PATHS;
 
 /// A tenant's or an instance's name.
 const LABEL: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
-/// A name, or a star and a suffix of at least two labels. The last label is no number.
-const HOST: &str = "^(\\*-[a-z0-9]([a-z0-9-]{0,58}[a-z0-9])?\\.|\\*\\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\\.)?\
+/// A port, a name, or a star and a suffix of at least two labels. The last label is no number.
+const HOST: &str = "^tcp:[1-9][0-9]{0,4}$|^(\\*-[a-z0-9]([a-z0-9-]{0,58}[a-z0-9])?\\.|\\*\\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\\.)?\
     ([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$";
 /// An address and a port. What the pattern cannot say (groups of IPv6, ports above 65535) is said by
 /// the refusal.
@@ -32,7 +32,8 @@ const PARAMETERS: [(&str, &str); 6] = [
     ("instance", LABEL),
     ("id", TOKEN),
 ];
-const FIELDS: [(&str, &str, &str); 6] = [
+const FIELDS: [(&str, &str, &str); 7] = [
+    ("PortLease", "like", HOST),
     ("ProbeSpec", "tenant", LABEL),
     ("ProbeSpec", "endpoint", ENDPOINT),
     ("Scope", "instance", LABEL),

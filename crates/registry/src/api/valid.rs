@@ -162,7 +162,7 @@ pub(super) fn route(host: &HostMatch, spec: RouteSpec) -> Result<RouteSource, Pr
         policy: spec.policy,
         weights,
     };
-    restrictions("", &source)?;
+    restrictions("", host, &source)?;
     Ok(source)
 }
 
@@ -320,7 +320,7 @@ fn announced(
         policy: given.policy.clone(),
         weights: weights.into_iter().collect(),
     };
-    restrictions(&format!("{field}."), &source)?;
+    restrictions(&format!("{field}."), &host, &source)?;
     Ok((host, source))
 }
 
@@ -338,19 +338,22 @@ fn weight(
 }
 
 /// Checks that the other fields go with `passthrough`.
-fn restrictions(prefix: &str, source: &RouteSource) -> Result<(), Problem> {
+fn restrictions(prefix: &str, host: &HostMatch, source: &RouteSource) -> Result<(), Problem> {
     let wrong = |rule: &str| Err(Problem::invalid(format!("{prefix}{rule}")));
     if source.passthrough
         && let Some(option) = source.policy.http_only().next()
     {
         return wrong(&format!("{option}: cannot be used with `passthrough`"));
     }
+    if host.port().is_some() && !source.passthrough {
+        return wrong("passthrough: is required for a TCP port");
+    }
     if source.proxy_protocol && !source.passthrough {
         return wrong("proxy_protocol: requires `passthrough`");
     }
     for (field, is_set) in [
         ("protocol", source.protocol != Protocol::Http1),
-        ("tls", source.tls.is_some()),
+        ("tls", source.tls.iter().any(|it| !it.client_certificate)),
         (
             "check.path",
             source.check.iter().any(|it| it.path.is_some()),
@@ -387,7 +390,7 @@ fn time_to_live(ttl: u32) -> Result<(), Problem> {
 }
 
 fn shared(field: &str, host: &HostMatch, shared: bool) -> Result<(), Problem> {
-    if shared && matches!(host, HostMatch::Exact(_)) {
+    if shared && !matches!(host, HostMatch::Suffix(_)) {
         let detail = format!("{field}: only a wildcard can be shared");
         return Err(Problem::invalid(detail));
     }

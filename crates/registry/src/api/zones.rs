@@ -122,13 +122,16 @@ pub(super) async fn put(
     let tenant = valid::label("tenant", &tenant)?;
     let pattern = valid::host(&pattern)?;
     let zone = valid::zone(&spec)?;
+    if zone.shared && pattern.port().is_some() {
+        return Err(Problem::invalid("shared: a TCP port cannot be shared"));
+    }
     let change = ZoneChange {
         tenant,
         pattern: &pattern,
         expect: &expectation(&headers)?,
         evict: query.evict == Some(true),
     };
-    let done = change::put_zone(&api.registry, change, &zone).await?;
+    let done = change::put_zone(&api.registry, change, &zone, &api.tcp).await?;
     let status = if done.created {
         StatusCode::CREATED
     } else {

@@ -1,8 +1,13 @@
 //! Zones: which names, and which addresses, are leased to whom.
 
+use std::time::SystemTime;
+
 use config::route::HostMatch;
+use config::router::TcpPorts;
+use daemon::timestamp::unix_seconds;
 
 use super::evict::{Evicted, Leased, evict, evict_strays, follow_to, held, look_again};
+use super::ports::{self, Pool};
 use super::{Decision, Expect, of_newer_version, transact};
 use crate::claims::zones_overlap;
 use crate::keys::{self, Key};
@@ -42,12 +47,13 @@ pub struct ZoneChanged {
 /// have been taken out) go.
 ///
 /// # Errors
-/// If the zone overlaps with another tenant's and not both are shared, if it is not as expected, or
-/// if routes would go that may not.
+/// If the zone overlaps with another tenant's and not both are shared, if it is not as expected, if it
+/// is a port in quarantine, or if routes would go that may not.
 pub async fn put_zone(
     registry: &RouteRegistry,
     change: ZoneChange<'_>,
     zone: &Zone,
+    tcp: &TcpPorts,
 ) -> Result<ZoneChanged, Problem> {
     let ZoneChange {
         tenant, pattern, ..
@@ -55,7 +61,9 @@ pub async fn put_zone(
     spare_routes(registry, change, Some(zone)).await?;
     let key = keys::zone(tenant, pattern);
     let value = serde_json::to_vec(zone).expect("a zone is JSON");
-    let ranges = [keys::all_zones()];
+    let released = pattern.port().map(keys::released_port);
+    let mut ranges = vec![keys::all_zones()];
+    ranges.extend(released.as_deref().map(Range::key));
     let (revision, created) = transact(registry, &ranges, |listing| {
         let known = listing.entries.iter().find(|it| it.key == key);
         check(change.expect, known)?;
@@ -80,6 +88,15 @@ pub async fn put_zone(
                 return Err(Problem::conflict(reason::ZONES_OVERLAP, detail));
             }
         }
+        if let Some(port) = pattern.port() {
+            if known.is_none() && !tcp.contains(port) {
+                return Err(Problem::invalid(format!(
+                    "the router does not listen on port {port}: add it to `tcp.ports`"
+                )));
+            }
+            Pool::of(&listing.entries, tcp, unix_seconds(SystemTime::now()))
+                .check_quarantine(tenant, port)?;
+        }
         let put = Put {
             key: key.clone(),
             value: value.clone().into(),
@@ -89,6 +106,7 @@ pub async fn put_zone(
             // A deletion since it was read is a change as well.
             present: still_there(change.expect, &key),
             puts: vec![put],
+            deletes: Vec::from_iter(released.clone()),
             ..Transaction::default()
         };
         Ok(Decision::Commit(transaction, known.is_none()))
@@ -130,6 +148,7 @@ pub async fn delete_zone(
         check(change.expect, known)?;
         let transaction = Transaction {
             present: vec![key.clone()],
+            puts: Vec::from_iter(pattern.port().map(|it| ports::release(tenant, it))),
             deletes: vec![key.clone()],
             ..Transaction::default()
         };

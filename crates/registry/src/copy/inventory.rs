@@ -37,7 +37,7 @@ pub fn inventory<'a>(keys: impl IntoIterator<Item = &'a str>) -> Inventory {
             Some(Key::Token(_)) => found.tokens += 1,
             Some(Key::Limits(_)) => found.limits += 1,
             Some(Key::AcmeName) => found.acme_names += 1,
-            Some(Key::Acme | Key::ClientCa | Key::EtcdUsers) => {}
+            Some(Key::Acme | Key::ClientCa | Key::EtcdUsers | Key::ReleasedPort(_)) => {}
             None => found.others += 1,
             Some(Key::TicketSecrets | Key::TicketFresh | Key::StoreId | Key::StoreFormat) => {}
         }

@@ -153,6 +153,13 @@ impl Lab {
                 instances: MOST_INSTANCES,
                 bytes: MOST_BYTES,
             },
+            tcp: config::router::TcpPorts {
+                ports: Vec::new(),
+                pool: None,
+                ports_per_tenant: 1,
+                quarantine: std::time::Duration::ZERO,
+            },
+            postgres: None,
             queue: Queue::default(),
         }));
         let lab = Self {

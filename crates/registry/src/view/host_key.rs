@@ -21,9 +21,6 @@ impl Ord for HostKey {
 
 /// The characters of a rule from the last to the first.
 fn backwards(host: &HostMatch) -> impl Iterator<Item = u8> {
-    let (text, star) = match host {
-        HostMatch::Exact(name) => (name.as_str(), None),
-        HostMatch::Suffix(suffix) => (suffix.as_str(), Some(b'*')),
-    };
-    text.bytes().rev().chain(star)
+    let star = matches!(host, HostMatch::Suffix(_)).then_some(b'*');
+    host.without_star().bytes().rev().chain(star)
 }

@@ -29,10 +29,7 @@ pub(super) fn table(view: &View<'_>, selection: &Selection) -> Value {
 }
 
 fn order(route: &RouteTarget) -> &str {
-    match &route.host {
-        HostMatch::Exact(name) => name.as_str(),
-        HostMatch::Suffix(suffix) => suffix,
-    }
+    route.host.without_star()
 }
 
 fn mentions(route: &RouteTarget, word: &str) -> bool {

@@ -173,7 +173,7 @@ impl LocalAuthority {
 /// What a certificate has to name for a rule: a star in it stands for a whole label.
 fn name_for(rule: &HostMatch) -> String {
     match rule {
-        HostMatch::Exact(name) => name.to_string(),
+        HostMatch::Exact(_) | HostMatch::Port(_) => rule.to_string(),
         HostMatch::Suffix(suffix) => {
             let parent = suffix.split_once('.').map_or("", |(_, parent)| parent);
             format!("*.{parent}")

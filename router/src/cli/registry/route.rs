@@ -87,8 +87,8 @@ pub(super) struct AddArgs {
     /// Mutual TLS: routers present a certificate from the tenant's client CA
     #[arg(long, requires = "tls_server_name")]
     tls_client_certificate: bool,
-    /// Relay TLS connections by server name (SNI) without decrypting them
-    #[arg(long, conflicts_with_all = ["protocol", "tls_server_name", "check_path"])]
+    /// Relay connections unchanged: TLS by its server name (SNI), or any protocol if HOST is tcp:PORT
+    #[arg(long, conflicts_with_all = ["protocol", "check_path"])]
     passthrough: bool,
     /// Send the client's address in a PROXY protocol version 2 header
     #[arg(long, requires = "passthrough")]
@@ -351,7 +351,7 @@ fn source(source: &Source) -> [String; 4] {
 /// `http1+tls`, as in `router routes`.
 pub(super) fn spoken(route: &Route) -> String {
     let protocol = route.protocol.join(route.passthrough, route.proxy_protocol);
-    let tls = !route.passthrough && route.sources.iter().any(|source| source.tls.is_some());
+    let tls = route.sources.iter().any(|source| source.tls.is_some());
     let security = match (tls, route.proxy_protocol) {
         (true, _) => "+tls",
         (_, true) => "+proxy",

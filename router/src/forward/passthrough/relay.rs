@@ -1,6 +1,6 @@
-//! Moves bytes both ways between two TCP connections.
+//! Moves bytes both ways between two connections.
 //!
-//! Small amounts are copied, which takes fewer system calls; bulk goes through a pipe with splice(2). A worker has one
+//! Small amounts are copied, which takes fewer system calls; bulk without a TLS tunnel goes through a pipe with splice(2). A worker has one
 //! buffer and one pipe for all of its connections, and both are empty between calls: what the receiver does not take at
 //! once moves to a buffer of that connection. So a connection needs no more descriptors, and no memory while it is idle.
 
@@ -22,6 +22,7 @@ use crate::fairness;
 use crate::forward::failure::Failure;
 use crate::forward::transfer::{Awaited, Probe, Transfer};
 use crate::limits::buffers;
+use crate::upstream::Stream;
 use crate::worker::ClientSocket;
 
 /// The most that one read copies. A read that fills it switches to splice.
@@ -45,7 +46,7 @@ thread_local! {
 /// sent so far. `count` is given the bytes from the client and from the endpoint as they move, and the endpoint's socket.
 pub(super) async fn relay(
     socket: &ClientSocket,
-    endpoint: &mut TcpStream,
+    endpoint: &mut Stream,
     reply: Vec<u8>,
     transfer: &mut Transfer<'_>,
     timeouts: &Timeouts,
@@ -56,16 +57,19 @@ pub(super) async fn relay(
         let client = &mut *socket.tcp();
         loop {
             // One step each, so that neither direction starves the other.
-            let steps = [
-                up.step(client, endpoint, cx),
-                down.step(endpoint, client, cx),
-            ];
+            let steps = match endpoint {
+                Stream::Plain(tcp) => [up.step(client, tcp, cx), down.step(tcp, client, cx)],
+                Stream::Tls(_) => [
+                    up.step_with_tls(client, endpoint, cx),
+                    down.step_with_tls(endpoint, client, cx),
+                ],
+            };
             if up.bytes + down.bytes > 0 {
                 transfer.count(up.bytes + down.bytes);
                 count(
                     std::mem::take(&mut up.bytes),
                     std::mem::take(&mut down.bytes),
-                    endpoint,
+                    endpoint.tcp(),
                 );
             }
             if steps.iter().any(|it| matches!(it, Poll::Ready(Err(_)))) || (up.ended && down.ended)
@@ -79,7 +83,7 @@ pub(super) async fn relay(
         }
         let awaited = if !down.pending.is_empty() {
             Awaited::Reader
-        } else if !up.pending.is_empty() {
+        } else if !up.pending.is_empty() || up.is_flushing {
             Awaited::Endpoint
         } else {
             Awaited::Body
@@ -105,13 +109,13 @@ pub(super) async fn relay(
 
 struct Sockets<'a> {
     client: &'a TcpStream,
-    endpoint: &'a TcpStream,
+    endpoint: &'a mut Stream,
     pending: usize,
 }
 
 impl Probe for Sockets<'_> {
     fn buffered_bytes(&mut self) -> usize {
-        self.pending + buffers::queued_bytes(self.endpoint)
+        self.pending + self.endpoint.buffered_bytes()
     }
 
     fn client_idle_time(&self) -> Option<Duration> {
@@ -119,7 +123,7 @@ impl Probe for Sockets<'_> {
     }
 
     fn endpoint_idle_time(&self) -> Option<Duration> {
-        buffers::idle_time(self.endpoint)
+        buffers::idle_time(self.endpoint.tcp())
     }
 
     /// A relay never waits for a response head.
@@ -128,7 +132,7 @@ impl Probe for Sockets<'_> {
     }
 
     fn shrink(&mut self) {
-        buffers::shrink_window(self.endpoint);
+        buffers::shrink_window(self.endpoint.tcp());
     }
 }
 
@@ -136,6 +140,10 @@ struct Direction {
     /// Read, and not yet taken by the receiver.
     pending: Bytes,
     is_bulk: bool,
+    /// TLS holds bytes that the socket has not taken.
+    is_flushing: bool,
+    /// The sender has closed, and TLS has yet to pass that on.
+    is_closing: bool,
     ended: bool,
     /// Not counted yet.
     bytes: u64,
@@ -147,6 +155,8 @@ impl Direction {
             bytes: pending.len() as u64,
             pending: pending.into(),
             is_bulk: false,
+            is_flushing: false,
+            is_closing: false,
             ended: false,
         }
     }
@@ -162,13 +172,7 @@ impl Direction {
             return Poll::Pending;
         }
         if !self.pending.is_empty() {
-            match ready!(Pin::new(to).poll_write(cx, &self.pending)) {
-                Ok(sent) if sent == self.pending.len() => self.pending = Bytes::new(),
-                Ok(sent) => self.pending.advance(sent),
-                // The other direction goes on: the receiver may have sent something before it closed.
-                Err(_) => self.ended = true,
-            }
-            return Poll::Ready(Ok(()));
+            return self.write_pending(to, cx).map(Ok);
         }
         ready!(from.poll_read_ready(cx))?;
         let pipe = || PIPE.take().or_else(|| io::pipe().ok());
@@ -191,6 +195,60 @@ impl Direction {
             let _ = Pin::new(to).poll_shutdown(cx);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// As [`Direction::step`], if either side is a TLS tunnel.
+    fn step_with_tls(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.ended {
+            return Poll::Pending;
+        }
+        if !self.pending.is_empty() {
+            return self.write_pending(to, cx).map(Ok);
+        }
+        self.is_flushing = true;
+        let flushed = ready!(match self.is_closing {
+            true => Pin::new(&mut *to).poll_shutdown(cx),
+            false => Pin::new(&mut *to).poll_flush(cx),
+        });
+        self.is_flushing = false;
+        if self.is_closing || flushed.is_err() {
+            self.ended = true;
+            return Poll::Ready(Ok(()));
+        }
+        BUFFER.with_borrow_mut(|buffer| {
+            let mut buffer = ReadBuf::new(buffer);
+            ready!(Pin::new(from).poll_read(cx, &mut buffer))?;
+            let read = buffer.filled();
+            self.is_closing = read.is_empty();
+            self.bytes += read.len() as u64;
+            fairness::charge(read.len(), cx);
+            let sent = match Pin::new(to).poll_write(cx, read) {
+                Poll::Ready(Ok(sent)) => sent,
+                // An error comes again when the rest is written.
+                _ => 0,
+            };
+            self.pending = Bytes::copy_from_slice(&read[sent..]);
+            Poll::Ready(Ok(()))
+        })
+    }
+
+    fn write_pending(
+        &mut self,
+        to: &mut (impl AsyncWrite + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        match ready!(Pin::new(to).poll_write(cx, &self.pending)) {
+            Ok(sent) if sent == self.pending.len() => self.pending = Bytes::new(),
+            Ok(sent) => self.pending.advance(sent),
+            // The other direction goes on: the receiver may have sent something before it closed.
+            Err(_) => self.ended = true,
+        }
+        Poll::Ready(())
     }
 
     fn copy(

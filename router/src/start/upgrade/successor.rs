@@ -111,12 +111,14 @@ impl Predecessor {
             registry::check::check(section)?;
         }
         let api = config.registry.iter().filter_map(|it| it.api.as_ref());
+        let tcp = config.tcp_addresses();
         let addresses = config
             .http
             .addresses
             .iter()
             .chain(&config.https.addresses)
-            .chain(&config.postgres);
+            .chain(&config.postgres)
+            .chain(&tcp);
         for &address in addresses.chain(api.flat_map(|it| &it.addresses)) {
             (listeners.shared(address, 1))
                 .with_context(|| format!("cannot listen on {address}"))?;

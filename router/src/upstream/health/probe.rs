@@ -74,7 +74,7 @@ pub(super) fn patience(check: &Check) -> Duration {
 /// rule is a name with one character in its place.
 fn host(rule: &HostMatch) -> String {
     match rule {
-        HostMatch::Exact(name) => name.as_str().to_owned(),
+        HostMatch::Exact(_) | HostMatch::Port(_) => rule.to_string(),
         HostMatch::Suffix(suffix) => format!("x{suffix}"),
     }
 }
