@@ -72,6 +72,9 @@ pub struct Explanation {
     pub upstream: Option<UpstreamChoice>,
     /// What is changed in the request's fields on the way.
     pub fields: Option<FieldChanges>,
+    /// Whether the client is told of HTTP/3.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub offers_http3: bool,
 }
 
 /// How a request ends.
@@ -206,6 +209,7 @@ pub fn explain(snapshot: &Snapshot, question: &Question, now: SystemTime) -> Exp
         error_page: None,
         upstream: None,
         fields: None,
+        offers_http3: false,
     };
     explanation.outcome = explanation.steps(snapshot, question, now);
     if question.https
@@ -214,6 +218,9 @@ pub fn explain(snapshot: &Snapshot, question: &Question, now: SystemTime) -> Exp
         let page = snapshot.settings.error_pages.get(status);
         explanation.error_page = page.map(|(page, _)| page.file.clone());
     }
+    explanation.offers_http3 = snapshot.settings.http3
+        && explanation.outcome == (Outcome::Forwarded { upgrade: None })
+        && !snapshot.settings.is_proxy(question.client);
     explanation
 }
 

@@ -24,6 +24,13 @@ impl Display for Explanation {
         if let Some(fields) = &self.fields {
             write!(f, "{fields}")?;
         }
+        if self.offers_http3 {
+            writeln!(
+                f,
+                "{:<13}offered with Alt-Svc, unless the route's options change that header",
+                "HTTP/3"
+            )?;
+        }
         if let Some(file) = &self.error_page {
             writeln!(f, "{:<13}{}", "error page", file.display())?;
         }

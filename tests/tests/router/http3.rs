@@ -8,6 +8,7 @@ use harness::clients::any::{Body, Client, Version, body};
 use harness::clients::http1::TlsClient;
 use harness::clients::http2::run;
 use harness::clients::http3::Quic;
+use harness::edge::router::tool;
 use harness::edge::upgradable::{Upgradable, is_running};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
@@ -354,6 +355,64 @@ fn unproven_addresses_get_a_retry_only_under_pressure() {
         events.continues().await
     })
     .unwrap();
+}
+
+#[test]
+fn one_tenants_stalled_downloads_cost_its_neighbour_no_request() {
+    const GREEDY: &str = "greedy.acme.example.org";
+    let (mut edge, _backend) = edge("h3-neighbour");
+    edge.workers = 1;
+    edge.more = "limits: {connections: 50, buffer_memory: 16MiB}\n".to_owned();
+    let routes = format!(
+        "tenant: greedy\nupstreams: {{video: {{endpoints: ['{}']}}}}\nroutes: [{{host: {GREEDY}, upstream: video}}]\n",
+        edge.port(9002)
+    );
+    edge.routes("greedy", &routes).unwrap();
+    let _video = Backend::start(edge.port(9002), |conversation| {
+        conversation.request()?;
+        conversation.send("HTTP/1.1 200 OK\r\n\r\n")?;
+        loop {
+            conversation.send([0; 65_536])?;
+        }
+    })
+    .unwrap();
+    let _router = edge.start().unwrap();
+    run(async {
+        let (mut events, mut stalled) = (Events::open(&edge).await?, Vec::new());
+        for _ in 0..80 {
+            let download = async {
+                let mut client = Client::open(Version::H3, &edge.ca, edge.https[0], GREEDY).await?;
+                let request = Request::get(format!("https://{GREEDY}/")).body(body(""))?;
+                anyhow::Ok((client.send(request).await?, client))
+            };
+            stalled.push(tokio::time::timeout(Duration::from_millis(200), download).await);
+            for version in [Version::H3, Version::H1] {
+                let mut client = Client::open(version, &edge.ca, edge.https[0], HOST).await?;
+                assert_eq!(client.get(URL).await?.status(), 200);
+            }
+        }
+        events.continues().await
+    })
+    .unwrap();
+}
+
+#[test]
+fn explain_says_whether_it_is_offered() {
+    let (mut edge, _backend) = edge("h3-explain");
+    for is_on in [true, false] {
+        edge.http3 = is_on;
+        edge.write_settings().unwrap();
+        let explain = tool(&[
+            "explain",
+            "--config",
+            edge.configuration().to_str().unwrap(),
+            URL,
+        ]);
+        assert_eq!(
+            explain.unwrap().succeed().unwrap().contains("Alt-Svc"),
+            is_on
+        );
+    }
 }
 
 #[test]
