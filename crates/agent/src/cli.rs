@@ -12,9 +12,11 @@ use crate::binary;
 use crate::egress;
 use crate::host;
 use crate::ingress_guard;
+use crate::load_balancer;
 use crate::oidc;
 use crate::storage::controller::{self, ControllerArgs};
 use crate::storage::{jobs, stream};
+use crate::tcp_relay::{self, RelayArgs};
 use crate::wireguard;
 
 /// The part of the provisioner that runs on hosts. The provisioner uploads and starts it.
@@ -49,6 +51,12 @@ pub enum Command {
     /// Close Ingresses that would bypass another one's password or allow list
     #[command(hide = true)]
     IngressGuard,
+    /// Publish LoadBalancer Services on the routers
+    #[command(hide = true)]
+    LoadBalancer,
+    /// Relay the routers' connections to LoadBalancer Services
+    #[command(hide = true)]
+    TcpRelay(RelayArgs),
     /// Fetch the OIDC provider's keys for this master's API server
     #[command(hide = true)]
     OidcRelay {
@@ -92,6 +100,8 @@ impl Command {
             }
             Self::EgressProxy => ("egress-proxy", with_logging(egress::run)),
             Self::IngressGuard => ("ingress-guard", with_logging(ingress_guard::run)),
+            Self::LoadBalancer => ("load-balancer", with_logging(load_balancer::run)),
+            Self::TcpRelay(args) => ("tcp-relay", with_logging(|| tcp_relay::run(args))),
             Self::OidcRelay { check: true } => ("oidc-relay", oidc::check()),
             Self::OidcRelay { check: false } => ("oidc-relay", with_logging(oidc::run)),
             Self::Storage { job } => ("storage", jobs::run(job)),

@@ -30,6 +30,9 @@ pub mod egress;
 pub mod ingress_guard;
 pub mod oidc;
 pub mod storage;
+pub mod tcp_relay;
 mod wireguard;
+
+pub mod load_balancer;
 
 pub mod cli;

@@ -1,0 +1,333 @@
+//! The cluster's TCP ports and their routes in the route registry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context as _, Result, ensure};
+use config::net::IpRange;
+use config::ports::TCP_RELAY;
+use config::route::{HostMatch, RoutePolicy};
+use registry_client::ports::{PortLease, Ports};
+use registry_client::types::{Check, Protocol, Route, RouteSpec, Tls, Trust, Zone};
+use registry_client::{Client, ClientError, Credentials, Precondition, Proof, first_answer};
+
+use super::services::{self, Published, Service, Wish};
+use super::{Settings, TOKEN};
+use crate::component::{Authority, Shared};
+use crate::layout;
+use crate::tcp_relay::{DOMAIN, Destination};
+
+pub(super) struct Edge {
+    pub settings: Settings,
+    /// The cluster's CAs as of the last complete round. The registry shows only their digest.
+    ca: String,
+    /// Whether the last complete round left no route, so that a cluster without load balancers sends no requests.
+    is_empty: bool,
+}
+
+/// One round's connections. They are not kept, because the token is replaced from time to time.
+struct Registries<'a> {
+    clients: Vec<Client>,
+    settings: &'a Settings,
+}
+
+impl Edge {
+    pub(super) fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            ca: String::new(),
+            is_empty: false,
+        }
+    }
+
+    /// Leases ports, and makes the routes match the Services. `nodes` are the addresses to route through.
+    pub(super) async fn publish(
+        &mut self,
+        services: &[Service<'_>],
+        nodes: &BTreeSet<IpAddr>,
+    ) -> Result<Vec<Published>> {
+        if services.is_empty() && self.is_empty {
+            return Ok(Vec::new());
+        }
+        self.is_empty = false;
+        let (registries, tenant) = (
+            Registries::new(&self.settings)?,
+            Some(&*self.settings.tenant),
+        );
+        let ca = fs::read_to_string(layout::shared(Shared::AuthorityCertificate(
+            Authority::Cluster,
+        )))?;
+        let (ports, refusals) = registries.lease(services).await?;
+        let zones = registries.ask(async |it| it.zones(tenant).await).await?;
+        // A registry that has lost its store refuses every lease, and the Services must not forget their ports over that.
+        ensure!(
+            zones.iter().any(|it| it.pattern == self.settings.zone),
+            "the route registry lacks the zone {}: run `provisioner apply`",
+            self.settings.zone
+        );
+        let routes = registries.ask(async |it| it.routes(tenant).await).await?;
+        let mut obsolete = BTreeMap::from_iter(
+            routes
+                .iter()
+                .filter(|it| server_name(it).is_some())
+                .map(|it| (it.host.clone(), it)),
+        );
+        let (mut all, mut taken) = (Vec::new(), BTreeSet::new());
+        for (service, assigned) in services
+            .iter()
+            .zip(services::assign(services, &ports.ports))
+        {
+            let mut published = Published {
+                assigned,
+                ..Published::default()
+            };
+            let listeners = listeners(service, &mut published, &ports, &refusals);
+            for (wish, (own, name, public)) in service
+                .wish
+                .iter()
+                .flat_map(|wish| listeners.iter().map(move |it| (wish, it)))
+            {
+                let host = name
+                    .clone()
+                    .unwrap_or_else(|| HostMatch::of_port(*public).to_string());
+                let zone = if name.is_some() {
+                    &self.settings.zone
+                } else {
+                    &host
+                };
+                let spec = route(wish, *own, endpoints(&zones, zone, nodes), &ca);
+                let outcome = if !taken.insert(host.clone()) {
+                    Err(format!("an older Service has {host}"))
+                } else if spec.endpoints.is_empty() {
+                    Err("the cluster has no worker yet".to_owned())
+                } else if ca == self.ca
+                    && obsolete.get(&host).is_some_and(|it| is_current(it, &spec))
+                {
+                    Ok(())
+                } else {
+                    registries
+                        .attempt(async |it| {
+                            it.put_route(&host, None, &spec, &Precondition::None)
+                                .await
+                                .map(drop)
+                        })
+                        .await?
+                };
+                match outcome {
+                    Ok(()) => {
+                        obsolete.remove(&host);
+                        published.served.push((*own, name.clone(), *public));
+                    }
+                    // Its previous route is deleted, since that may admit more clients.
+                    Err(reason) => published
+                        .problems
+                        .push(format!("Port {own} is not published: {reason}")),
+                }
+            }
+            all.push(published);
+        }
+        for host in obsolete.keys() {
+            // Another master may have been faster.
+            let _ = registries
+                .attempt(async |it| it.delete_route(host, None, &Precondition::None).await)
+                .await?;
+        }
+        (self.ca, self.is_empty) = (ca, services.is_empty());
+        Ok(all)
+    }
+}
+
+impl<'a> Registries<'a> {
+    fn new(settings: &'a Settings) -> Result<Self> {
+        let credentials = Credentials {
+            ca: settings.ca.clone(),
+            proof: Proof::Token(TOKEN.into()),
+        };
+        let clients = settings
+            .registries
+            .iter()
+            .map(|it| Ok(Client::new(it.parse()?, credentials.clone())));
+        Ok(Self {
+            clients: clients.collect::<Result<_>>()?,
+            settings,
+        })
+    }
+
+    /// Leases the ports that Services have recorded, and then as many as they need. The refusals are by port; `None` is for any.
+    async fn lease(
+        &self,
+        services: &[Service<'_>],
+    ) -> Result<(Ports, BTreeMap<Option<u16>, String>)> {
+        let Settings { tenant, zone, .. } = self.settings;
+        let mut ports = self.ask(async |it| it.ports(tenant).await).await?;
+        let wanted = Vec::from_iter(services.iter().flat_map(Service::ports));
+        let recorded = BTreeSet::from_iter(wanted.iter().filter_map(|it| it.1));
+        let mut refusals = BTreeMap::new();
+        for port in recorded
+            .into_iter()
+            .map(Some)
+            .chain(wanted.iter().map(|_| None))
+        {
+            let is_met = port.map_or(ports.ports.len() >= wanted.len(), |it| {
+                ports.ports.contains(&it)
+            });
+            if is_met || refusals.contains_key(&port) {
+                continue;
+            }
+            if ports.quota > 0 && ports.ports.len() >= ports.quota.into() {
+                refusals.insert(
+                    port,
+                    format!("the cluster already has its {} public ports", ports.quota),
+                );
+                continue;
+            }
+            let up_to = u16::try_from(ports.ports.len() + 1)
+                .ok()
+                .filter(|_| port.is_none());
+            let lease = PortLease {
+                like: zone.clone(),
+                port,
+                up_to,
+            };
+            match self
+                .attempt(async |it| it.lease_port(tenant, &lease).await)
+                .await?
+            {
+                Ok(now) => ports = now,
+                Err(reason) => drop(refusals.insert(port, reason)),
+            }
+        }
+        Ok((ports, refusals))
+    }
+
+    async fn ask<T>(&self, question: impl AsyncFn(&Client) -> Result<T, ClientError>) -> Result<T> {
+        let (_, answer) = first_answer(&self.clients, question)
+            .await
+            .context("the route registry")?;
+        Ok(answer)
+    }
+
+    /// The inner error is the registry's reason to refuse this one request.
+    async fn attempt<T>(
+        &self,
+        question: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    ) -> Result<Result<T, String>> {
+        self.ask(async |client| match question(client).await {
+            Ok(answer) => Ok(Ok(answer)),
+            Err(error) => match error.problem() {
+                Some(it) if [403, 404, 409, 413, 422].contains(&it.status.as_u16()) => {
+                    Ok(Err(it.detail.clone()))
+                }
+                _ => Err(error),
+            },
+        })
+        .await
+    }
+}
+
+/// The ports of a Service that can have a route, in the form of [`Published::served`]. Notes why the others cannot.
+fn listeners(
+    service: &Service<'_>,
+    published: &mut Published,
+    ports: &Ports,
+    refusals: &BTreeMap<Option<u16>, String>,
+) -> Vec<(u16, Option<String>, u16)> {
+    let Published {
+        assigned, problems, ..
+    } = published;
+    let wish = match &service.wish {
+        Ok(wish) => wish,
+        Err(problem) => {
+            problems.push(problem.clone());
+            return Vec::new();
+        }
+    };
+    problems.extend_from_slice(&wish.ignored);
+    let reason = |port| {
+        refusals
+            .get(&port)
+            .map_or("another Service has it", String::as_str)
+    };
+    let mut listeners = Vec::new();
+    for (own, recorded) in service.ports() {
+        let public = assigned.get(&own).copied();
+        if let Some(recorded) = recorded.filter(|it| Some(*it) != public) {
+            problems.push(format!(
+                "Port {own} cannot have the public port {recorded}: {}",
+                reason(Some(recorded))
+            ));
+        }
+        match public {
+            Some(public) => listeners.push((own, None, public)),
+            None => problems.push(format!("Port {own} gets no public port: {}", reason(None))),
+        }
+    }
+    match (&wish.postgres, ports.postgres) {
+        (Some((own, name)), Some(public)) => listeners.push((*own, Some(name.clone()), public)),
+        (Some(_), None) => problems.push("The routers have no PostgreSQL listener: remove the annotation, or ask the operator for `postgres.addresses`".to_owned()),
+        (None, _) => {}
+    }
+    listeners
+}
+
+/// A worker reports its own addresses, so only those in the zone count.
+fn endpoints(zones: &[Zone], pattern: &str, nodes: &BTreeSet<IpAddr>) -> Vec<SocketAddr> {
+    let addresses = zones
+        .iter()
+        .filter(|it| it.pattern == pattern)
+        .flat_map(|it| &it.addresses);
+    let ranges = Vec::from_iter(addresses.filter_map(|it| IpRange::parse(it).ok()));
+    let leased = nodes
+        .iter()
+        .filter(|node| ranges.iter().any(|it| it.contains(**node)));
+    leased.map(|it| SocketAddr::new(*it, TCP_RELAY)).collect()
+}
+
+fn route(wish: &Wish, port: u16, endpoints: Vec<SocketAddr>, ca: &str) -> RouteSpec {
+    let destination = Destination {
+        node_port: wish.node_ports[&port],
+        proxy_protocol: wish.proxy_protocol,
+    };
+    RouteSpec {
+        endpoints,
+        protocol: Protocol::default(),
+        tls: Some(Tls {
+            server_name: destination.server_name(),
+            trust: Trust::CaPem(ca.to_owned()),
+            client_certificate: true,
+        }),
+        shared: false,
+        check: Some(Check {
+            path: None,
+            interval: 10,
+            timeout: 3,
+            failures: 2,
+        }),
+        ttl: None,
+        passthrough: true,
+        proxy_protocol: true,
+        policy: match wish.allow.is_empty() {
+            true => RoutePolicy::default(),
+            false => RoutePolicy::allowing(&wish.allow),
+        },
+        weights: BTreeMap::new(),
+    }
+}
+
+/// The name of a route's tunnel; `None` if it is not a load balancer's route.
+fn server_name(route: &Route) -> Option<&str> {
+    let mut names = route
+        .sources
+        .iter()
+        .filter_map(|it| Some(&*it.tls.as_ref()?.server_name));
+    names.find(|it| it.ends_with(DOMAIN))
+}
+
+fn is_current(route: &Route, spec: &RouteSpec) -> bool {
+    let is_same = |it: &registry_client::types::Source| {
+        it.endpoints == spec.endpoints && it.policy == spec.policy
+    };
+    server_name(route) == spec.tls.as_ref().map(|it| &*it.server_name)
+        && route.sources.iter().any(is_same)
+}

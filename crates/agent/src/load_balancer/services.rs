@@ -1,0 +1,337 @@
+//! What Services ask for, and which public port each of their ports gets. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use config::net::IpRange;
+use config::route::HostMatch;
+use serde_json::Value;
+
+use crate::kube_api::text;
+
+/// The annotation with a Service's ports and their public ones: `5432=20001,9187=20002`.
+pub(super) const PUBLIC_PORTS: &str = "gatehouse/public-ports";
+const PROXY_PROTOCOL: &str = "gatehouse/proxy-protocol";
+/// Publishes the first port under this name on the routers' PostgreSQL port.
+const POSTGRES_HOST: &str = "gatehouse/postgres-host";
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+/// Public ports, by the Service's own.
+pub(super) type Assignment = BTreeMap<u16, u16>;
+
+/// A Service of type LoadBalancer.
+pub(super) struct Service<'a> {
+    pub object: &'a Value,
+    /// From [`PUBLIC_PORTS`].
+    pub recorded: Assignment,
+    /// The error is for its events. Nothing of an invalid Service is published.
+    pub wish: Result<Wish, String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Wish {
+    /// By the Service's own port.
+    pub node_ports: BTreeMap<u16, u16>,
+    /// The TCP ports that need a public port.
+    pub ports: Vec<u16>,
+    /// The port that is published by name instead.
+    pub postgres: Option<(u16, String)>,
+    /// Empty: everybody.
+    pub allow: Vec<IpRange>,
+    pub proxy_protocol: bool,
+    /// What it asks for in vain.
+    pub ignored: Vec<String>,
+}
+
+/// What became of a Service.
+#[derive(Debug, Default)]
+pub(super) struct Published {
+    pub assigned: Assignment,
+    /// Each port that has a route: its own number, the name if it has one of its own, and the public port.
+    pub served: Vec<(u16, Option<String>, u16)>,
+    pub problems: Vec<String>,
+}
+
+/// The Services to publish, oldest first. `zone` has the names that they may use.
+pub(super) fn read<'a>(objects: &'a [Value], zone: &str) -> Vec<Service<'a>> {
+    let is_ours = |it: &&Value| {
+        it["spec"]["type"] == "LoadBalancer" && it["spec"]["loadBalancerClass"].is_null()
+    };
+    let mut objects = Vec::from_iter(objects.iter().filter(is_ours));
+    objects.sort_by_key(|it| text(&it["metadata"]["creationTimestamp"]));
+    let service = |object| {
+        let recorded = recorded(object);
+        Service {
+            object,
+            wish: recorded.clone().and_then(|_| wish(object, zone)),
+            recorded: recorded.unwrap_or_default(),
+        }
+    };
+    objects.into_iter().map(service).collect()
+}
+
+fn recorded(service: &Value) -> Result<Assignment, String> {
+    let pair = |text: &str| {
+        let (own, public) = text.split_once('=')?;
+        Some((own.trim().parse().ok()?, public.trim().parse().ok()?))
+    };
+    let pairs = list(annotation_of(service, PUBLIC_PORTS)).map(pair);
+    pairs.collect::<Option<_>>().ok_or_else(|| {
+        format!(
+            "The annotation {PUBLIC_PORTS} is invalid: write it like \"5432=20001\", or remove it"
+        )
+    })
+}
+
+fn wish(service: &Value, zone: &str) -> Result<Wish, String> {
+    let spec = &service["spec"];
+    let (mut ports, mut node_ports, mut ignored) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for port in spec["ports"].as_array().into_iter().flatten() {
+        let [own, node_port] =
+            ["port", "nodePort"].map(|it| port[it].as_u64().and_then(|it| u16::try_from(it).ok()));
+        let protocol = text(&port["protocol"]);
+        if protocol != "TCP" {
+            ignored.push(format!(
+                "Port {}/{protocol} is not published, because the routers relay only TCP",
+                port["port"]
+            ));
+            continue;
+        }
+        let (own, node_port) = own
+            .zip(node_port)
+            .ok_or("The Service needs node ports: remove allocateLoadBalancerNodePorts")?;
+        ports.push(own);
+        node_ports.insert(own, node_port);
+    }
+    if !spec["loadBalancerIP"].is_null() {
+        ignored.push(
+            "loadBalancerIP is ignored, because all tenants share the routers' addresses"
+                .to_owned(),
+        );
+    }
+    if spec["externalTrafficPolicy"] == "Local" {
+        ignored.push(format!("externalTrafficPolicy: Local does not keep the client's address: set the annotation {PROXY_PROTOCOL}"));
+    }
+    let mut ranges = Vec::from_iter(
+        spec["loadBalancerSourceRanges"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|it| text(it).trim()),
+    );
+    if ranges.is_empty() {
+        ranges.extend(list(annotation_of(service, SOURCE_RANGES)));
+    }
+    let range = |it| {
+        IpRange::parse(it).map_err(|wrong| {
+            format!(
+                "A source range is invalid, so the Service is not published: {}",
+                wrong.message
+            )
+        })
+    };
+    let allow = ranges
+        .into_iter()
+        .map(range)
+        .collect::<Result<BTreeSet<_>, _>>()?;
+    let proxy_protocol = match annotation_of(service, PROXY_PROTOCOL) {
+        "true" => true,
+        "" | "false" => false,
+        _ => {
+            return Err(format!(
+                "The annotation {PROXY_PROTOCOL} must be \"true\" or \"false\""
+            ));
+        }
+    };
+    let host = annotation_of(service, POSTGRES_HOST);
+    let postgres = if host.is_empty() || ports.is_empty() {
+        None
+    } else {
+        match (HostMatch::parse(zone), HostMatch::parse(host)) {
+            (Ok(zone), Ok(name @ HostMatch::Exact(_))) if zone.covers(&name) => {
+                Some((ports.remove(0), name.to_string()))
+            }
+            _ => {
+                return Err(format!(
+                    "The annotation {POSTGRES_HOST} must be a name that matches {zone}"
+                ));
+            }
+        }
+    };
+    Ok(Wish {
+        node_ports,
+        ports,
+        postgres,
+        allow: Vec::from_iter(allow),
+        proxy_protocol,
+        ignored,
+    })
+}
+
+impl Service<'_> {
+    /// Its ports that need a public one, each with the one that is recorded.
+    pub(super) fn ports(&self) -> Vec<(u16, Option<u16>)> {
+        match &self.wish {
+            Ok(wish) => wish
+                .ports
+                .iter()
+                .map(|it| (*it, self.recorded.get(it).copied()))
+                .collect(),
+            // Another Service must not get the clients of one that has a typo.
+            Err(_) => self
+                .recorded
+                .iter()
+                .map(|(own, public)| (*own, Some(*public)))
+                .collect(),
+        }
+    }
+}
+
+/// The ports of each Service. Each keeps what it has recorded, unless an older one has recorded the same.
+pub(super) fn assign(services: &[Service<'_>], leased: &[u16]) -> Vec<Assignment> {
+    let mut free = BTreeSet::from_iter(leased.iter().copied());
+    let mut assignments = vec![Assignment::new(); services.len()];
+    // A port's current holder comes before an older Service that has just asked for it.
+    for only_if_served in [true, false] {
+        for (service, assignment) in services.iter().zip(&mut assignments) {
+            for (own, recorded) in service.ports() {
+                let wanted = recorded.filter(|it| {
+                    !assignment.contains_key(&own)
+                        && (!only_if_served || is_served(service.object, *it))
+                });
+                assignment.extend(wanted.and_then(|it| free.take(&it)).map(|it| (own, it)));
+            }
+        }
+    }
+    for (service, assignment) in services.iter().zip(&mut assignments) {
+        for (own, _) in service.ports() {
+            if service.wish.is_ok() && !assignment.contains_key(&own) {
+                assignment.extend(free.pop_first().map(|it| (own, it)));
+            }
+        }
+    }
+    assignments
+}
+
+fn is_served(service: &Value, public: u16) -> bool {
+    let entries = service["status"]["loadBalancer"]["ingress"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    entries
+        .filter_map(|it| it["ports"].as_array())
+        .flatten()
+        .any(|it| it["port"] == public)
+}
+
+/// The value of [`PUBLIC_PORTS`].
+pub(super) fn annotation(assignment: &Assignment) -> Option<String> {
+    let pairs = Vec::from_iter(
+        assignment
+            .iter()
+            .map(|(own, public)| format!("{own}={public}")),
+    );
+    (!pairs.is_empty()).then(|| pairs.join(","))
+}
+
+/// The workers to route through. A cordoned one may be about to leave, and its address with it.
+pub(super) fn node_addresses(nodes: &[Value]) -> BTreeSet<IpAddr> {
+    let is_open = |it: &&Value| it["spec"]["unschedulable"] != true;
+    let has_open = nodes.iter().any(|it| is_open(&it));
+    let chosen = nodes.iter().filter(|it| !has_open || is_open(it));
+    let addresses = chosen
+        .filter_map(|it| it["status"]["addresses"].as_array())
+        .flatten();
+    addresses
+        .filter_map(|it| text(&it["address"]).parse().ok())
+        .collect()
+}
+
+fn annotation_of<'a>(service: &'a Value, name: &str) -> &'a str {
+    text(&service["metadata"]["annotations"][name])
+}
+
+fn list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    const ZONE: &str = "*-apps-7.example.org";
+
+    fn service(annotations: &Value) -> Value {
+        let ports = json!([{"port": 5432, "nodePort": 30001, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}]);
+        json!({"metadata": {"annotations": annotations}, "spec": {"type": "LoadBalancer", "ports": ports}})
+    }
+
+    #[test]
+    fn a_mistake_in_a_restriction_publishes_nothing_and_keeps_the_port() {
+        for (name, value) in [
+            (SOURCE_RANGES, "10.0.0.0/8, office"),
+            (PROXY_PROTOCOL, "yes"),
+            (POSTGRES_HOST, "db-apps-8.example.org"),
+            (POSTGRES_HOST, ZONE),
+        ] {
+            let objects = [
+                service(&json!({})),
+                service(&json!({name: value, PUBLIC_PORTS: "5432=1"})),
+            ];
+            let services = read(&objects, ZONE);
+            assert!(services[1].wish.is_err(), "{value}");
+            assert_eq!(
+                assign(&services, &[1, 2]),
+                [[(5432, 2)].into(), [(5432, 1)].into()]
+            );
+        }
+    }
+
+    #[test]
+    fn a_service_says_what_it_wants() {
+        let annotations = json!({SOURCE_RANGES: "10.0.0.0/8, 192.0.2.1/32", POSTGRES_HOST: "DB-apps-7.example.org"});
+        let mut other_class = service(&json!({}));
+        other_class["spec"]["loadBalancerClass"] = "example.org/own".into();
+        let objects = [service(&annotations), other_class];
+        let [Service { wish: Ok(wish), .. }] = &read(&objects, ZONE)[..] else {
+            panic!()
+        };
+        assert_eq!(
+            wish.postgres,
+            Some((5432, "db-apps-7.example.org".to_owned()))
+        );
+        assert_eq!(
+            (wish.ports.len(), wish.allow.len(), wish.ignored.len()),
+            (0, 2, 1)
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_served_port_never_moves_and_no_port_is_shared_or_wasted(
+            wishes in prop::collection::vec(prop::option::of(1..8u16), 0..6),
+            leased in prop::collection::btree_set(1..8u16, 0..6),
+            (thief, stolen) in (0..6usize, 1..8u16),
+        ) {
+            let leased = Vec::from_iter(leased);
+            let with = |port: Option<u16>| service(&json!({PUBLIC_PORTS: port.map(|it| format!("5432={it}"))}));
+            let mut objects = Vec::from_iter(wishes.iter().copied().map(with));
+            let first = assign(&read(&objects, ZONE), &leased);
+            let given = BTreeSet::from_iter(first.iter().flat_map(|it| it.values()));
+            prop_assert_eq!(given.len(), wishes.len().min(leased.len()));
+            prop_assert_eq!(given.len(), first.iter().map(BTreeMap::len).sum::<usize>());
+            for (index, (object, assignment)) in objects.iter_mut().zip(&first).enumerate() {
+                let port = assignment.get(&5432).copied();
+                *object = with(if index == thief { Some(stolen) } else { port });
+                object["status"] = json!({"loadBalancer": {"ingress": [{"ports": [{"port": port}]}]}});
+            }
+            let second = assign(&read(&objects, ZONE), &leased);
+            for index in (0..first.len()).filter(|it| *it != thief && !first[*it].is_empty()) {
+                prop_assert_eq!(&second[index], &first[index]);
+            }
+        }
+    }
+}
