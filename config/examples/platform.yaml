@@ -9,6 +9,7 @@ acme:                     # by using a CA you accept its terms of service
 
 router:
   https: {http3: true}    # open UDP port 443 in your own firewall too
+  tcp: {pool: 20000-20999}  # for LoadBalancer Services; open these TCP ports too
 
 catalog:
   releases:               # from `provisioner bundle create`; new clusters get the last

@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(Oidc, VolumeSnapshots, EgressProxy, IngressGuard);
+linking::capabilities!(Oidc, VolumeSnapshots, EgressProxy, IngressGuard, TcpPorts);
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

@@ -18,6 +18,7 @@ mod ingress_guard;
 mod kube_proxy;
 mod kubeconfig;
 mod kubelet;
+mod load_balancer;
 mod manifest;
 mod masters;
 pub(crate) mod name_servers;
@@ -194,6 +195,8 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "kubelet" => cgroups::complete(context, kubelet::component(context)),
         "kube-proxy" => kube_proxy::component(context),
         "storage" => storage::component(context),
+        "tcp-relay" => load_balancer::relay(context),
+        "load-balancer" => load_balancer::controller(context),
         "registrar" => registrar::component(context),
         _ => unreachable!("a test renders every part of the table"),
     }

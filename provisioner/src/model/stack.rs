@@ -54,6 +54,10 @@ pub struct Stack {
     pub supports_egress_proxy: bool,
     /// Whether it has the loop that closes Ingresses.
     pub supports_ingress_guard: bool,
+    /// Whether it has the controller and the relay for LoadBalancer Services.
+    pub supports_load_balancers: bool,
+    /// Whether they run. That also takes routers with TCP ports, and mutual TLS.
+    pub load_balancers: bool,
     /// The entries of `domains` whose ownership is proven.
     pub domains: Vec<String>,
 }
@@ -87,6 +91,8 @@ impl Stack {
             supports_volume_snapshots: true,
             supports_egress_proxy: true,
             supports_ingress_guard: true,
+            supports_load_balancers: true,
+            load_balancers: false,
             network_policy: spec.networks.policies == Some(true),
             domains: Vec::new(),
         };
@@ -111,6 +117,9 @@ impl Stack {
             .filter(|part| part.name != "network-policy" || self.network_policy)
             .filter(|part| part.name != "egress-proxy" || self.filters_egress(spec))
             .filter(|part| part.name != "ingress-guard" || self.guards_ingresses())
+            .filter(|part| {
+                !["tcp-relay", "load-balancer"].contains(&part.name) || self.load_balancers
+            })
     }
 
     /// Whether the masters close Ingresses that would bypass a protection. ingress-nginx merges them instead.

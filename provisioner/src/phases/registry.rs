@@ -1,6 +1,7 @@
 //! The cluster's names are leased to it, with its hosts' addresses, and every host gets a token that is good for its own
 //! announcements alone.
 
+mod load_balancer_token;
 mod tokens;
 
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use agent::protocol::{NewFile, Source};
 use agent::sha256;
 use anyhow::{Context as _, Result};
 use config::net::IpRange;
-use config::route::RoutePolicy;
+use config::route::{HostMatch, RoutePolicy};
 use registry_client::Precondition;
 use registry_client::types::{Instance, ZoneSpec};
 
@@ -33,6 +34,11 @@ impl Held {
             zones: edge.ask(async |client| client.zones(Some(tenant)).await)?,
             tokens: edge.ask(async |client| client.tokens(Some(tenant)).await)?,
             instances: instances(edge, tenant)?,
+            offers_ports: edge.ask(async |client| match client.ports(tenant).await {
+                Ok(it) => Ok(it.quota > 0 || !it.ports.is_empty() || it.postgres.is_some()),
+                Err(error) if error.problem().is_some_and(|it| it.status == 404) => Ok(false),
+                Err(error) => Err(error),
+            })?,
         })
     }
 }
@@ -73,6 +79,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             plan.steps
                 .push(step(phase, host, what, reason, Change::Authorities));
         }
+        plan_load_balancer(phase, view, held, seen, plan);
         let is_new = !seen.facts.units.contains_key(registrar::UNIT);
         // Its kubelet and the ingress controller are deferred too, so it has nothing to announce yet.
         if is_new && seen.role.is_worker() && view.is_api_unknown() {
@@ -119,6 +126,36 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     mutual_tls::plan_advance(phase, view, plan);
 }
 
+fn plan_load_balancer(
+    phase: &Phase,
+    view: &View<'_>,
+    held: &Held,
+    seen: &Seen<'_>,
+    plan: &mut Plan,
+) {
+    let host = &seen.host.name;
+    if !view.stack.load_balancers {
+        for unit in [agent::load_balancer::UNIT, agent::tcp_relay::UNIT] {
+            if seen.facts.runs_own(unit) {
+                let reason = "LoadBalancer Services need the routers' TCP ports and mutual TLS";
+                plan.steps.push(Step::new(
+                    phase.name,
+                    host,
+                    format!("stop {unit}"),
+                    reason,
+                    Action::Stop(unit),
+                ));
+            }
+        }
+    } else if seen.role.is_master()
+        && let Some(reason) = load_balancer_token::due(held, seen, &view.known)
+    {
+        let what = "issue its token for LoadBalancer Services";
+        plan.steps
+            .push(step(phase, host, what, reason, Change::LoadBalancerToken));
+    }
+}
+
 /// Names no longer lead to who has gone.
 pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, after: &View<'_>, plan: &mut Plan) {
     let Some(held) = &view.registry else {
@@ -149,13 +186,21 @@ fn lease(phase: &Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
     };
     // Only a zone shows whether the registry supports them, so a new cluster's follow in the next round.
     let has_options = held.zones.iter().any(|it| it.options.is_some());
+    // The cluster leases its ports itself, as copies of its applications' zone.
+    let is_port = |it: &&String| HostMatch::parse(it).is_ok_and(|it| it.port().is_some());
+    let ports = held.zones.iter().map(|it| &it.pattern).filter(is_port);
     for (pattern, masters) in [
         (registrar::api_name(view.spec), true),
         (registrar::apps_pattern(view.spec), false),
     ]
     .into_iter()
-    .chain(view.stack.domains.iter().map(|it| (it.clone(), false)))
-    {
+    .chain(
+        view.stack
+            .domains
+            .iter()
+            .chain(ports)
+            .map(|it| (it.clone(), false)),
+    ) {
         let belongs = hosts.iter().filter(|(role, _)| match masters {
             true => role.is_master(),
             false => role.is_worker(),
@@ -246,6 +291,7 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             .map(drop),
         Change::Token => tokens::issue(site, edge, host),
         Change::SwitchToken => tokens::switch(site, edge, host),
+        Change::LoadBalancerToken => load_balancer_token::issue(site, edge, host),
         Change::Authorities => {
             let text = edge.authorities()?.unwrap_or_default();
             let path = registrar::REGISTRY_CA.to_owned();
@@ -259,7 +305,13 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
                 }],
             )
         }
-        Change::Forget => tokens::revoke(edge, tokens::of(&Held::of(edge, tenant)?, host)),
+        Change::Forget => {
+            let held = Held::of(edge, tenant)?;
+            tokens::revoke(
+                edge,
+                load_balancer_token::of(&held, host).chain(tokens::of(&held, host)),
+            )
+        }
     }
 }
 
@@ -283,7 +335,8 @@ pub(crate) fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
 }
 
 /// Paths that the plan looks at.
-pub(crate) const PATHS: [&str; 4] = [
+pub(crate) const PATHS: [&str; 5] = [
+    agent::load_balancer::TOKEN,
     crate::model::state::mutual_tls::RECORD,
     registrar::TOKEN,
     registrar::TOKEN_IN_USE,

@@ -37,7 +37,7 @@ const BEFORE_ADD_ONS: &[Phase] = &[
 /// The phases after them.
 #[rustfmt::skip]
 const AFTER_ADD_ONS: &[Phase] = &[
-    Phase { name: "registry", about: "lease the cluster's names and announce its routes", parts: &["registrar"], plan: registry::plan },
+    Phase { name: "registry", about: "lease the cluster's names and announce its routes", parts: &["tcp-relay", "load-balancer", "registrar"], plan: registry::plan },
     Phase { name: "sizes", about: "resize hosts, one at a time", parts: &[], plan: sizes::plan },
     Phase { name: "departures", about: "drain, remove and reset hosts that are no longer in the cluster file", parts: &[], plan: nodes::plan_departures },
     Phase { name: CLOSING, about: "delete removed hosts from the node guards, the route registry and the host list", parts: &["nodeguard"], plan: guard::plan_departures },

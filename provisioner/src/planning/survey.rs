@@ -161,6 +161,7 @@ impl Wanted {
         stack.supports_egress_proxy = !bundle.binary_lacks(stack.agent(), Capability::EgressProxy);
         stack.supports_ingress_guard =
             !bundle.binary_lacks(stack.agent(), Capability::IngressGuard);
+        stack.supports_load_balancers = !bundle.binary_lacks(stack.agent(), Capability::TcpPorts);
         if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), Capability::Oidc) {
             bail!(
                 "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",
@@ -280,6 +281,7 @@ impl Wanted {
         let any = Stack {
             ingress: stack::ingress::ALL.to_vec(),
             network_policy: self.spec.components.nodeguard,
+            load_balancers: self.stack.supports_load_balancers && site.edge.is_some(),
             ..self.stack.clone()
         };
         let libraries = preflight::binaries::query(&self.linkage);
@@ -309,6 +311,9 @@ impl Wanted {
             Routers::ask(site),
         );
         stack.mutual_tls.clone_from(&mutual_tls.now);
+        stack.load_balancers = stack.supports_load_balancers
+            && !stack.mutual_tls.router_ca.is_empty()
+            && registry.as_ref().is_some_and(|it| it.offers_ports);
         let records = facts.values().find_map(|it| it.json(state::records::QUERY));
         stack.network_policy = network_policy::is_enabled(&self.spec, &stack, records.as_ref());
         let domains = domains::check(site, registry.as_ref(), facts)?;

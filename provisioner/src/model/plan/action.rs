@@ -305,6 +305,8 @@ pub(crate) enum RegistryChange {
     Token,
     /// The host's registrar changes to its new token, and the old one is revoked.
     SwitchToken,
+    /// The master's controller for LoadBalancer Services gets a token, and its old one is revoked.
+    LoadBalancerToken,
     /// The host gets the authorities by which it knows the registries.
     Authorities,
     /// Tokens of a host that has gone end.

@@ -11,6 +11,7 @@ mod example;
 pub(crate) mod gateway;
 pub mod ingress;
 pub(crate) mod linkerd;
+mod load_balancer;
 pub(crate) mod metrics_server;
 pub(crate) mod network_policies;
 pub(crate) mod storage;
@@ -41,6 +42,7 @@ const ALL: &[Addon] = &[
     storage::ADDON,
     metrics_server::ADDON,
     gateway::ADDON,
+    load_balancer::ADDON,
     linkerd::ADDON,
     #[cfg(test)]
     example::ADDON,

@@ -128,6 +128,12 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
     let mut router_ports = Vec::from_iter(context.role.is_master().then_some(API_SERVER));
     if context.role.is_worker() {
         router_ports.extend(registrar::ingress_ports(context));
+        router_ports.extend(
+            context
+                .stack
+                .load_balancers
+                .then_some(config::ports::TCP_RELAY),
+        );
     }
     let mut ssh =
         json!({"ports": if context.ssh_ports.is_empty() { &[22] } else { context.ssh_ports }});

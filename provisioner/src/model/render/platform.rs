@@ -172,10 +172,12 @@ impl Platform {
         let sources = self.registry_sources();
         public.extend(sources.is_none().then_some(REGISTRY_PORT));
         let public = (!public.is_empty()).then(|| json!({"ports": public, "from": ANY}));
+        let tcp = Vec::from_iter(router.tcp.ranges());
         let has_http3 = is_open && router.https.http3;
         let registry = sources.iter().flat_map(|it| it.chunks(MAX_SOURCES));
         public
             .into_iter()
+            .chain((is_open && !tcp.is_empty()).then(|| json!({"ports": tcp, "from": ANY})))
             .chain(has_http3.then(|| json!({"protocol": "udp", "ports": [443], "from": ANY})))
             .chain(registry.map(|it| json!({"ports": [REGISTRY_PORT], "from": it})))
             .collect()

@@ -73,7 +73,7 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 23] = [
+pub const TABLE: [Part; 25] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
@@ -151,5 +151,7 @@ pub const TABLE: [Part; 23] = [
     },
     part("storage", Hosts::Workers, &[agent::binary::NAME]),
     part("ingress-certificate", Hosts::Workers, &[]),
+    part("tcp-relay", Hosts::Workers, &[agent::binary::NAME]),
+    part("load-balancer", Hosts::Masters, &[agent::binary::NAME]),
     part("registrar", Hosts::All, &["router"]),
 ];

@@ -11,6 +11,8 @@ pub(crate) struct Held {
     pub tokens: Vec<Token>,
     /// Hosts that announce routes.
     pub instances: Vec<Instance>,
+    /// Whether the routers have TCP ports for the cluster, or a PostgreSQL listener.
+    pub offers_ports: bool,
     /// PEM of the authorities that sign the registries' certificates, if the file names any.
     pub authorities: Option<String>,
 }

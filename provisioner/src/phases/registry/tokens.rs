@@ -60,7 +60,6 @@ pub(super) fn due(held: &Held, seen: &Seen<'_>, known: &Known) -> Option<&'stati
         _ => return Some("an earlier renewal was not finished"),
     };
     let here = IpRange::single(seen.host.address);
-    let expires = token.expires.and_then(|it| i64::try_from(it).ok());
     if sum(registrar::TOKEN_IN_USE).is_some_and(|it| it != stored) {
         Some("its registrar runs with another token")
     } else if !token
@@ -69,7 +68,14 @@ pub(super) fn due(held: &Held, seen: &Seen<'_>, known: &Known) -> Option<&'stati
         .is_some_and(|it| it.addresses.contains(&here))
     {
         Some("its token is for another address")
-    } else if expires.is_some_and(|it| it - known.now <= pki::RENEWED_BEFORE) {
+    } else {
+        due_by_age(token, known)
+    }
+}
+
+pub(super) fn due_by_age(token: &Token, known: &Known) -> Option<&'static str> {
+    let expires = token.expires.and_then(|it| i64::try_from(it).ok());
+    if expires.is_some_and(|it| it - known.now <= pki::RENEWED_BEFORE) {
         Some("two thirds of its token's lifetime have passed")
     } else {
         expires

@@ -113,6 +113,11 @@ impl Wanted {
         for (is_set, capability, field) in [
             (router.https.http3, Capability::Http3, "https.http3"),
             (
+                router.tcp.ranges().next().is_some(),
+                Capability::TcpPorts,
+                "tcp",
+            ),
+            (
                 !router.postgres.is_empty(),
                 Capability::Postgres,
                 "postgres",

@@ -65,7 +65,11 @@ fn manifest(input: &Input<'_>) -> Manifest {
     });
     let services = vec![
         check(
-            "object.spec.type != 'LoadBalancer'",
+            if stack.load_balancers {
+                "true"
+            } else {
+                "object.spec.type != 'LoadBalancer'"
+            },
             "this cluster has no load balancers, so the Service gets no address: use an Ingress for HTTP and gRPC, or kubectl port-forward",
         ),
         check(

@@ -70,6 +70,7 @@ impl World {
                 self.start_registrar(host)?;
                 self.revoke_unused(host, &note);
             }
+            RegistryChange::LoadBalancerToken => unreachable!("these routers have no TCP ports"),
             RegistryChange::Authorities => {
                 drop(self.files(host).insert(REGISTRY_CA.to_owned(), file(CA)))
             }
