@@ -123,6 +123,7 @@ long_tier() {
             snapshots) all="$all $CLUSTER postgres" ;;
             database) all="$all $CLUSTER kubernetes-previous postgres" ;;
             day) all="$all $CLUSTER gateway kubernetes-previous postgres pebble:pebble chromium:chromium" ;;
+            load_balancers) all="$all $CLUSTER postgres pebble:pebble" ;;
             day::short) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble" ;;
             self_service) all="$all $CLUSTER pebble:pebble glewlwyd" ;;
             tenant_pages) all="$all $CLUSTER pebble:pebble jq:jq apache2-utils:htpasswd" ;;

@@ -25,6 +25,7 @@ mod grows;
 mod isolation;
 mod killed;
 mod library;
+mod load_balancers;
 mod maintenance;
 mod migrations;
 mod mixes;

@@ -89,7 +89,11 @@ fn snippets(page: &str) -> Vec<String> {
 impl Session {
     fn new(service: OnDemand, pebble: &Pebble) -> Self {
         let pages = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tenant")).unwrap();
-        let pages = pages.map(|it| fs::read_to_string(it.unwrap().path()).unwrap());
+        // The scenario `load_balancers` runs that page's commands.
+        let pages = pages
+            .map(|it| it.unwrap().path())
+            .filter(|it| !it.ends_with("load-balancers.md"));
+        let pages = pages.map(|it| fs::read_to_string(it).unwrap());
         let snippets = BTreeSet::from_iter(pages.flat_map(|it| snippets(&it)));
         let site = &service.site;
         let cas = fs::read_to_string(pebble.file("root.pem")).unwrap() + site.fleet.ca.pem();

@@ -11,7 +11,8 @@ use anyhow::{Result, ensure};
 use super::objects::stateful;
 use super::{Person, Site};
 use crate::cluster::images::Image;
-use crate::cluster::parts::Parts;
+use crate::cluster::parts::{self, Parts};
+use crate::cluster::wait;
 
 /// The pod `db-0`, with the claim `default/data-db-0`.
 #[derive(Debug)]
@@ -32,6 +33,28 @@ impl Site {
     }
 }
 
+impl Person {
+    /// Waits for the first port in a LoadBalancer Service's status.
+    ///
+    /// # Errors
+    /// If it gets none.
+    pub fn public_port(&self, service: &str) -> Result<u16> {
+        let path = "-o=jsonpath={.status.loadBalancer.ingress[0].ports[0].port}";
+        wait::until_ok("a public port", || {
+            Ok(self.kubectl(&["get", "service", service, path])?.parse()?)
+        })
+    }
+}
+
+/// The path of psql on this machine.
+///
+/// # Errors
+/// If it is not downloaded.
+pub fn psql() -> Result<String> {
+    let root = parts::downloaded("postgres-15")?;
+    Ok(format!("{}/usr/lib/postgresql/15/bin/psql", root.display()))
+}
+
 impl Database {
     /// Installs it, with a table that takes a moment to copy.
     ///
@@ -47,6 +70,17 @@ impl Database {
             person,
             committed: BTreeSet::new(),
         })
+    }
+
+    /// Makes it accept TCP connections, with the password `secret`.
+    ///
+    /// # Errors
+    /// If it does not restart.
+    pub fn listen(&self) -> Result<()> {
+        let settings = "psql -c \"alter system set listen_addresses = '*'\" -c \"alter user postgres password 'secret'\" && echo 'host all all all scram-sha-256' >>/data/pg/pg_hba.conf";
+        self.person.in_pod("db-0", settings)?;
+        self.person.kubectl(&["delete", "pod", "db-0"])?;
+        self.person.in_pod("db-0", "psql -c 'select 1'").map(drop)
     }
 
     /// Runs `action` while the client inserts rows. The client has committed one when it starts.
