@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use http::{HeaderMap, Request, Response, header};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -16,7 +16,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::Failures;
 use super::endpoint::{INTACT, VERDICT};
-use super::model::{Exchange, Flow, Kind, Mix, Protocol, SCRIPT, Visitor};
+use super::model::{Exchange, Flow, Kind, Mix, Protocol, Route, SCRIPT, Visitor};
 use super::payload::{Outgoing, Payload, Received};
 use super::stall::{Stall, StallingStream};
 use crate::ca::Ca;
@@ -39,7 +39,12 @@ pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca, has_http3: bool) 
             Protocol::Http3 { .. } => "h3",
         };
         let client = Client {
-            proxy,
+            proxy: (
+                proxy.ip(),
+                visitor.route.port(visitor.tenant).unwrap_or(proxy.port()),
+            )
+                .into(),
+            route: visitor.route,
             host: visitor.route.host(visitor.tenant),
             tls: TlsClient::new(ca, &[alpn]),
             stall: Stall::new(),
@@ -52,6 +57,7 @@ pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca, has_http3: bool) 
 #[derive(Clone)]
 struct Client {
     proxy: SocketAddr,
+    route: Route,
     host: String,
     tls: TlsClient,
     stall: Stall,
@@ -187,8 +193,15 @@ impl Client {
     }
 
     async fn connect(&self) -> Result<TokioIo<TlsStream<StallingStream>>> {
-        let tcp = TcpStream::connect(self.proxy).await.context("connect")?;
+        let mut tcp = TcpStream::connect(self.proxy).await.context("connect")?;
         tcp.set_nodelay(true)?;
+        let [greeting, expected] = self.route.greetings();
+        tcp.write_all(greeting).await?;
+        let mut received = expected.to_vec();
+        tcp.read_exact(&mut received)
+            .await
+            .context("read the greeting")?;
+        ensure!(received == expected, "wrong greeting {received:?}");
         let stream = StallingStream {
             tcp,
             stall: self.stall.clone(),

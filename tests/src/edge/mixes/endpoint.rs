@@ -14,13 +14,13 @@ use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use super::model::{Exchange, Kind, SCRIPT};
+use super::model::{Exchange, Kind, Route, SCRIPT};
 use super::payload::{Outgoing, Payload};
 use crate::ca::Leaf;
 use crate::hosts::namespace::Host;
@@ -31,23 +31,30 @@ pub(super) const TLS_PORT: u16 = 443;
 pub(super) const VERDICT: &str = "x-verdict";
 pub(super) const INTACT: &str = "intact";
 
-/// Serves HTTP/1.1 and HTTP/2 on both ports until it is dropped.
+/// Serves HTTP/1.1 and HTTP/2 on all ports until it is dropped.
 pub(super) struct Endpoint {
     pub(super) address: IpAddr,
     _running: oneshot::Sender<()>,
 }
 
 impl Endpoint {
-    pub(super) fn start(host: &Host, leaf: &Leaf) -> Result<Self> {
+    pub(super) fn start(host: &Host, tenant: &str, leaf: &Leaf) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        for (port, tls) in [(PLAIN_PORT, None), (TLS_PORT, Some(acceptor(leaf)?))] {
+        let mut ports = vec![(PLAIN_PORT, Route::Http1), (TLS_PORT, Route::Http1Tls)];
+        ports.extend(
+            Route::ALL
+                .into_iter()
+                .filter_map(|it| Some((it.port(tenant)?, it))),
+        );
+        for (port, route) in ports {
+            let tls = (port != PLAIN_PORT).then(|| acceptor(leaf)).transpose()?;
             let _context = runtime.enter();
             let socket = host.namespace.run(TcpSocket::new_v4)?;
             socket.set_nodelay(true)?;
             socket.bind((host.v4, port).into())?;
-            runtime.spawn(accept(socket.listen(4096)?, tls));
+            runtime.spawn(accept(socket.listen(4096)?, tls, route));
         }
         let (running, stopped) = oneshot::channel();
         thread::spawn(move || runtime.block_on(stopped));
@@ -70,11 +77,16 @@ fn acceptor(leaf: &Leaf) -> Result<TlsAcceptor> {
     Ok(Arc::new(config).into())
 }
 
-async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>) {
+async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, route: Route) {
     loop {
-        let (tcp, _) = listener.accept().await.expect("enough file descriptors");
+        let (mut tcp, _) = listener.accept().await.expect("enough file descriptors");
         let tls = tls.clone();
         tokio::spawn(async move {
+            let [expected, greeting] = route.greetings();
+            let mut received = expected.to_vec();
+            tcp.read_exact(&mut received).await?;
+            ensure!(received == expected);
+            tcp.write_all(greeting).await?;
             match tls {
                 Some(tls) => serve(tls.accept(tcp).await?).await,
                 None => serve(tcp).await,

@@ -66,7 +66,7 @@ impl Generator {
         visitors.extend(self.several(1, 3, |it| it.random_visitor(bytes / 8)));
         for visitor in &mut visitors {
             if let Protocol::Http2 { stream_window } = visitor.protocol
-                && visitor.route != Route::Passthrough
+                && !visitor.route.is_relayed()
                 && self.chance(40)
             {
                 visitor.protocol = Protocol::Http3 { stream_window };

@@ -106,16 +106,45 @@ pub(super) enum Route {
     Http2,
     Http2Tls,
     Passthrough,
+    /// Passthrough on the PostgreSQL listener, with the negotiation of psql.
+    Postgres,
+    /// A TCP port whose server speaks first, as an SSH server does.
+    Port,
 }
 
 impl Route {
-    pub(super) const ALL: [Self; 5] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Http1,
         Self::Http1Tls,
         Self::Http2,
         Self::Http2Tls,
         Self::Passthrough,
+        Self::Postgres,
+        Self::Port,
     ];
+
+    pub(super) fn is_relayed(self) -> bool {
+        matches!(self, Self::Passthrough | Self::Postgres | Self::Port)
+    }
+
+    /// The port of both the proxy and the endpoint, if it is not that of HTTPS. HAProxy tells tenants apart by it.
+    pub(super) fn port(self, tenant: &str) -> Option<u16> {
+        let offset = u16::from(tenant != TENANTS[0]);
+        match self {
+            Self::Postgres => Some(5432 + offset),
+            Self::Port => Some(2200 + offset),
+            _ => None,
+        }
+    }
+
+    /// What the client, and then the endpoint, sends before TLS.
+    pub(super) fn greetings(self) -> [&'static [u8]; 2] {
+        match self {
+            Self::Postgres => [&[0, 0, 0, 8, 4, 0xd2, 0x16, 0x2f], b"S"],
+            Self::Port => [b"", b"SSH-2.0-mixes\r\n"],
+            _ => [b"", b""],
+        }
+    }
 
     pub(super) fn name(self) -> String {
         format!("{self:?}").to_lowercase()

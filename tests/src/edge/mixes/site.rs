@@ -12,8 +12,8 @@ use super::endpoint::{Endpoint, PLAIN_PORT, TLS_PORT};
 use super::model::{Link, Mix, Route, TENANTS};
 use super::{Failures, client};
 use crate::ca::KeyKind;
-use crate::edge::Edge;
 use crate::edge::router::Router;
+use crate::edge::{Edge, guarded};
 use crate::guard::Guard;
 use crate::hosts::line::{Line, Shape};
 use crate::hosts::namespace::{Host, Network};
@@ -62,8 +62,8 @@ impl Site {
             edge,
             proxy,
             endpoints: [
-                Endpoint::start(&near, &leaf)?,
-                Endpoint::start(&far, &leaf)?,
+                Endpoint::start(&near, TENANTS[0], &leaf)?,
+                Endpoint::start(&far, TENANTS[1], &leaf)?,
             ],
             visitors,
             _lines: lines,
@@ -86,6 +86,16 @@ impl Site {
 
     pub(super) fn start_router(&mut self) -> Result<(Guard, Router)> {
         self.edge.http3 = true;
+        let ports = |route: Route| TENANTS.into_iter().filter_map(move |it| route.port(it));
+        let postgres = Vec::from_iter(
+            ports(Route::Postgres)
+                .map(|it| SocketAddr::new(self.edge.https[0].ip(), it).to_string()),
+        );
+        writeln!(
+            self.edge.more,
+            "postgres: {{addresses: {postgres:?}}}\ntcp: {{ports: {:?}}}",
+            Vec::from_iter(ports(Route::Port))
+        )?;
         let directory = self.edge.folder().display();
         for (tenant, route, endpoint) in self.routes() {
             let (name, host) = (route.name(), route.host(tenant));
@@ -95,15 +105,22 @@ impl Site {
                 Route::Http1Tls => &tls,
                 Route::Http2 => "protocol: http2",
                 Route::Http2Tls => &format!("protocol: http2, {tls}"),
-                Route::Passthrough => "passthrough: true",
+                Route::Passthrough | Route::Postgres | Route::Port => "passthrough: true",
+            };
+            let rule = match route {
+                Route::Port => &format!("tcp:{}", endpoint.port()),
+                _ => &host,
             };
             let text = format!(
                 "tenant: {tenant}\nupstreams: {{{name}: {{endpoints: ['{endpoint}'], {options}}}}}\n\
-                 routes: [{{host: {host}, upstream: {name}}}]\n"
+                 routes: [{{host: {rule}, upstream: {name}}}]\n"
             );
             self.edge.routes(&host, &text)?;
         }
-        Ok((self.edge.start_guard()?, self.edge.start()?))
+        let mut public = vec![self.edge.https[0].port()];
+        public.extend(ports(Route::Postgres).chain(ports(Route::Port)));
+        let guard = guarded::start_guard(&self.proxy.namespace, self.proxy.v4, &public)?;
+        Ok((guard, self.edge.start()?))
     }
 
     /// HAProxy has its defaults, and the router's timeouts.
@@ -139,6 +156,15 @@ frontend https
                 Route::Http2 => "proto h2 ws h1",
                 Route::Http2Tls => "ssl ca-file ca.pem alpn h2 ws h1",
                 Route::Passthrough => "\n    mode tcp",
+                Route::Postgres | Route::Port => {
+                    writeln!(
+                        text,
+                        "frontend {host}\n    mode tcp\n    bind {}:{}\n    default_backend {host}",
+                        address.ip(),
+                        endpoint.port()
+                    )?;
+                    "\n    mode tcp"
+                }
             };
             writeln!(
                 text,
@@ -163,7 +189,7 @@ frontend https
             Route::ALL.map(|route| {
                 let port = match route {
                     Route::Http1 | Route::Http2 => PLAIN_PORT,
-                    _ => TLS_PORT,
+                    _ => route.port(tenant).unwrap_or(TLS_PORT),
                 };
                 (tenant, route, SocketAddr::new(endpoint.address, port))
             })
