@@ -4,6 +4,7 @@
 mod losses;
 mod owners;
 mod score;
+mod sessions;
 mod shop;
 mod short;
 mod visitor;
@@ -58,6 +59,8 @@ const CLIENTS: &[Client] = &[
     Client::new("kubectl-watch", ACME, OFFICE, owners::watch),
     Client::new("kubectl-exec", GLOBEX, OFFICE, owners::exec),
     Client::new("postgres", GLOBEX, OFFICE, owners::write_rows),
+    Client::new("psql", GLOBEX, OFFICE, sessions::psql),
+    Client::new("ssh", ACME, MOBILE, sessions::ssh),
 ];
 
 const ACME: usize = 0;
@@ -103,14 +106,17 @@ impl Day {
     fn start(bundle: &Bundle) -> Result<Self> {
         let started = Instant::now();
         // The default of a 4 GiB host. Test hosts share this machine's kernel, and see all its memory.
-        let router = json!({"limits": {"buffer_memory": "512MiB"}, "https": {"http3": true}});
+        let router = json!({"limits": {"buffer_memory": "512MiB"}, "https": {"http3": true}, "tcp": {"pool": "20000-20999"}});
         let mut platform = Platform::start("day", &["edge-1"], &POOL, bundle.folder(), router)?;
         eprintln!("{:.0?}: the tenants order", started.elapsed());
         let office = platform.site.fleet.network.host("office")?;
         let lines = vec![Line::to(&office, OFFICE)?];
         let shops = Shop::open_all(&platform, &["acme", "globex"], &office)?;
+        let database = Database::install(shops[GLOBEX].owner.clone())?;
+        sessions::expose_database(&database)?;
+        sessions::expose_ssh(&shops[ACME])?;
         Ok(Self {
-            database: Database::install(shops[GLOBEX].owner.clone())?,
+            database,
             shops,
             office,
             lines,
