@@ -97,7 +97,7 @@ pub(super) fn changes<'a>(
 }
 
 /// NGINX keeps the previous version of a file that it rejects, which may lack the protection, or has none. The file of a closed
-/// Ingress has no locations, so it is accepted. The revision keeps it closed until one of the host's Ingresses changes.
+/// Ingress has only its hosts, so it is accepted. The revision keeps it closed until one of the host's Ingresses changes.
 fn invalid_file(ingress: &Value, claims: &[Claim<'_>], verdicts: &Verdicts<'_>) -> Option<String> {
     let closed = annotation(ingress, CLOSED);
     if closed.is_empty() && !verdicts.has_invalid_file(ingress) {

@@ -48,13 +48,7 @@ const PATCHES: [Patch; 6] = [
 ];
 
 /// Replacements that few Ingresses depend on, so a template without these texts is still usable.
-const OPTIONAL_PATCHES: [[&str; 2]; 4] = [
-    // A closed Ingress has no locations, so that NGINX accepts it even if one of them is invalid.
-    [
-        "{{- range $location := $server.Locations}}",
-        r#"{{- $closed := index $.Ingress.Annotations "gatehouse/closed"}}{{if $closed}} deny all;{{end}}
-{{- range $location := $server.Locations}}{{if $closed}}{{break}}{{end}}"#,
-    ],
+const OPTIONAL_PATCHES: [[&str; 2]; 3] = [
     // Behind a router, NGINX's own connection is plain HTTP, so `ssl-redirect` would loop.
     ["if ($scheme = http)", "if ($gatehouse_scheme = http)"],
     // A host with only gRPC backends would not listen on the HTTP port, which the routers' listener relays to.
@@ -62,6 +56,9 @@ const OPTIONAL_PATCHES: [[&str; 2]; 4] = [
     // Error pages have no grpc-status. With another type, clients derive it from the HTTP status.
     ["default_type application/grpc;", "default_type text/plain;"],
 ];
+
+/// Precedes the template, which becomes its `else` branch.
+const CLOSED: &str = include_str!("closed.tmpl");
 
 /// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
 const VARIABLES: &str = "\
@@ -91,7 +88,9 @@ pub(super) fn variables(passthrough: bool) -> String {
 /// Changes whenever the patches do.
 pub(super) fn revision() -> String {
     agent::sha256::of(
-        PATCHES.map(|it| [it.old, it.new].concat()).concat() + &OPTIONAL_PATCHES.concat().concat(),
+        PATCHES.map(|it| [it.old, it.new].concat()).concat()
+            + &OPTIONAL_PATCHES.concat().concat()
+            + CLOSED,
     )
 }
 
@@ -109,9 +108,10 @@ pub fn patch(template: &str) -> Result<String, String> {
         }
         text = text.replace(old, new);
     }
-    Ok(OPTIONAL_PATCHES
-        .iter()
-        .fold(text, |text, [old, new]| text.replace(old, new)))
+    for [old, new] in OPTIONAL_PATCHES {
+        text = text.replace(old, new);
+    }
+    Ok(format!("{CLOSED}{text}\n{{{{end}}}}\n"))
 }
 
 #[cfg(test)]
