@@ -15,8 +15,8 @@ const fn request(code: u16) -> [u8; 8] {
 
 /// The ErrorResponse to a client without TLS. libpq also gets it when it falls back to plain text after a refused handshake.
 pub(crate) fn tls_required() -> Vec<u8> {
-    // 08004 is sqlserver_rejected_establishment_of_sqlconnection.
-    const FIELDS: &[u8] = b"SFATAL\0VFATAL\0C08004\0\
-        Mthis port selects a database by its host name, which needs TLS: check the host name, and use sslmode=verify-full\0\0";
+    // 57P03 is cannot_connect_now. pg_isready takes any other error for a server that is up.
+    const FIELDS: &[u8] = b"SFATAL\0VFATAL\0C57P03\0\
+        Munless an error above is the cause: this port selects a database by its host name, which needs TLS: check the host name, and use sslmode=verify-full\0\0";
     [b"E", &(FIELDS.len() as u32 + 4).to_be_bytes()[..], FIELDS].concat()
 }

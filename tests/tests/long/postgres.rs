@@ -129,6 +129,18 @@ fn psql_reaches_the_database_of_its_host_name() {
         let error = psql(&edge, "web.example.org", "sslmode=require", "select 1");
         assert!(error.contains("internal error"), "{error}");
     }
+    for (name, expected) in [("red", "accepting"), ("web", "rejecting")] {
+        let target = format!(
+            "host={name}.example.org hostaddr={} user=postgres",
+            edge.port(5432).ip()
+        );
+        let state = Tool::new(&program("pg_isready"))
+            .args(["-d", &target])
+            .run()
+            .unwrap()
+            .stdout;
+        assert!(state.contains(expected), "{name}: {state}");
+    }
     let ejections = router
         .first
         .metric("router_upstream_endpoint_ejections_total");
