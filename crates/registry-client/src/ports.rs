@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 /// A tenant's TCP ports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Ports {
-    /// In ascending order. Each is the zone `tcp:PORT`.
+    /// In ascending order. Each is the zone `tcp:PORT`. Those that the router no longer listens on are left out.
     pub ports: Vec<u16>,
     /// How many the tenant may lease; 0 if the routers have no pool.
     pub quota: u16,

@@ -65,8 +65,8 @@ fn run(edge: &Edge, who: &str, line: &str) -> String {
 
 #[test]
 fn a_port_has_one_tenant_and_then_a_quarantine() {
-    let edge = edge();
-    let _router = edge.start().unwrap();
+    let mut edge = edge();
+    let router = edge.start().unwrap();
     lease_names(&edge, "acme");
     lease_names(&edge, "globex");
     for _ in 0..2 {
@@ -102,6 +102,11 @@ fn a_port_has_one_tenant_and_then_a_quarantine() {
         assert!(refusal.contains(expected), "{refusal}");
     }
     assert_eq!(lease(&edge, "acme", json!({})), json!([2000, 2002]));
+
+    drop(router);
+    edge.more = edge.more.replace("2000-2002", "2002-2004");
+    let _router = edge.start().unwrap();
+    assert_eq!(lease(&edge, "acme", json!({})), json!([2002, 2003]));
 }
 
 /// HAProxy ends the tunnel at port 9443 with a certificate from `ca`, and passes it on to port 9001.

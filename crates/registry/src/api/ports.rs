@@ -29,6 +29,7 @@ pub(super) async fn list(
     let tenant = valid::acting_for(&caller, &tenant)?;
     let view = api.registry.view();
     let mut ports = Vec::from_iter(view.zones_of(tenant).filter_map(|it| it.0.port()));
+    ports.retain(|it| api.tcp.contains(*it));
     ports.sort_unstable();
     Ok(shown(&api, ports))
 }

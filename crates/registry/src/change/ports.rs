@@ -148,8 +148,12 @@ impl<'a> Pool<'a> {
         (end > self.now).then_some(end)
     }
 
+    /// Without those that the router no longer listens on.
     fn ports_of(&self, tenant: &str) -> Vec<u16> {
-        let own = self.holders.iter().filter(|it| *it.1 == tenant);
+        let own = self
+            .holders
+            .iter()
+            .filter(|it| *it.1 == tenant && self.settings.contains(*it.0));
         own.map(|it| *it.0).collect()
     }
 
