@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use self::routes::Edge;
-use self::services::{Published, Service};
+use self::services::{Assignment, Published, Service};
 use crate::host::call::kubernetes::client;
 use crate::kube_api::{SETTLE, allowing, changed, send, text, warning};
 
@@ -120,6 +120,19 @@ async fn round(client: &Client, edge: &mut Edge) -> Result<[String; 2]> {
         // The Service was changed or deleted, which starts another round.
         result = result.and(allowing(409, allowing(404, outcome)));
     }
+    // Their routes are gone.
+    for object in objects.iter().filter(|it| !services::is_ours(it)) {
+        if let Some(finalizers) = services::finalizers(object, false) {
+            let outcome = patch(
+                client,
+                object,
+                None,
+                json!({"metadata": {"finalizers": finalizers}}),
+            )
+            .await;
+            result = result.and(allowing(409, allowing(404, outcome)));
+        }
+    }
     result.map(|()| {
         lists
             .each_ref()
@@ -138,22 +151,23 @@ async fn record(
     for problem in &published.problems {
         report(client, object, "Warning", problem).await?;
     }
-    let [namespace, name] = ["namespace", "name"].map(|it| text(&object["metadata"][it]));
-    let services = Request::new(format!("/api/v1/namespaces/{namespace}/services"));
-    let parameters = PatchParams::default();
-    let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-    // An invalid Service keeps its ports for when it is corrected.
-    if service.wish.is_ok() && published.assigned != service.recorded {
-        let mut patch = json!({"metadata": metadata});
-        patch["metadata"]["annotations"][services::PUBLIC_PORTS] =
-            json!(services::annotation(&published.assigned));
+    // A port that has no public one keeps its record, in case that becomes available again.
+    let recorded = service
+        .ports()
+        .into_iter()
+        .filter_map(|(own, public)| Some((own, public?)));
+    let ports = Assignment::from_iter(recorded.chain(published.assigned.clone()));
+    let finalizers = services::finalizers(object, !published.served.is_empty());
+    let mut metadata = json!({});
+    if service.wish.is_ok() && ports != service.recorded {
+        metadata["annotations"][services::PUBLIC_PORTS] = json!(services::annotation(&ports));
+    }
+    if let Some(finalizers) = finalizers {
+        metadata["finalizers"] = json!(finalizers);
+    }
+    if metadata != json!({}) {
         // The next round writes the status.
-        return send(
-            client,
-            services.patch(name, &parameters, &Patch::Merge(&patch))?,
-        )
-        .await
-        .map(drop);
+        return patch(client, object, None, json!({"metadata": metadata})).await;
     }
     let mut hosts: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
     let mut addresses = Vec::new();
@@ -172,24 +186,39 @@ async fn record(
     if ingress == object["status"]["loadBalancer"]["ingress"] {
         return Ok(());
     }
-    let patch = json!({"metadata": metadata, "status": {"loadBalancer": {"ingress": ingress}}});
-    send(
-        client,
-        services.patch_subresource("status", name, &parameters, &Patch::Merge(&patch))?,
-    )
-    .await?;
+    let status = json!({"status": {"loadBalancer": {"ingress": ingress}}});
+    patch(client, object, Some("status"), status).await?;
     if addresses.is_empty() {
         return Ok(());
     }
-    report(
-        client,
-        object,
-        "Normal",
-        &format!("Connect to {}", addresses.join(", ")),
-    )
-    .await
+    let mut message = format!("Connect to {}", addresses.join(", "));
+    if service.wish.as_ref().is_ok_and(|it| it.allow.is_empty()) {
+        message +=
+            ". NetworkPolicies do not keep clients out: set loadBalancerSourceRanges for that";
+    }
+    report(client, object, "Normal", &message).await
 }
 
+/// Fails with 409 if the Service has changed since it was listed.
+async fn patch(
+    client: &Client,
+    service: &Value,
+    subresource: Option<&str>,
+    mut patch: Value,
+) -> Result<()> {
+    let [namespace, name, version] =
+        ["namespace", "name", "resourceVersion"].map(|it| text(&service["metadata"][it]));
+    patch["metadata"]["resourceVersion"] = version.into();
+    let services = Request::new(format!("/api/v1/namespaces/{namespace}/services"));
+    let (parameters, patch) = (PatchParams::default(), Patch::Merge(&patch));
+    let request = match subresource {
+        Some(it) => services.patch_subresource(it, name, &parameters, &patch),
+        None => services.patch(name, &parameters, &patch),
+    };
+    send(client, request?).await.map(drop)
+}
+
+/// An event that exists already becomes the newest again.
 async fn report(client: &Client, service: &Value, severity: &str, message: &str) -> Result<()> {
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|it| text(&service["metadata"][it]));
@@ -198,6 +227,15 @@ async fn report(client: &Client, service: &Value, severity: &str, message: &str)
     let mut event = warning(&reference, USER, "LoadBalancer", message, &now);
     event["type"] = severity.into();
     let events = Request::new(format!("/api/v1/namespaces/{namespace}/events"));
+    let renewal = Patch::Merge(json!({"lastTimestamp": now}));
+    let renewal = events.patch(
+        text(&event["metadata"]["name"]),
+        &PatchParams::default(),
+        &renewal,
+    )?;
+    if send(client, renewal).await.is_ok() {
+        return Ok(());
+    }
     let request = events.create(&PostParams::default(), event.to_string().into())?;
     // 403: the namespace is being deleted.
     allowing(403, allowing(409, send(client, request).await.map(drop)))

@@ -75,6 +75,8 @@ fn kubectl_expose_publishes_a_database_on_a_port_that_only_its_tenant_has() {
     checks.run(|| a_worker_may_stop_relaying(&scene));
     checks.run(|| the_database_is_published_by_name(&scene));
     checks.run(|| the_port_follows_the_workers(&scene));
+    let scene = the_service_follows_the_pool(scene);
+    let port = scene.port;
     kubectl(&scene.acme, "delete service db");
     wait::until_true("a closed port", || !scene.reaches_database("", port)).unwrap();
 }
@@ -203,6 +205,21 @@ fn the_database_is_published_by_name(scene: &Scene) {
     );
     assert_eq!(scene.acme.public_port("named").unwrap(), 5432);
     scene.wait_for_database(&name, 5432);
+}
+
+fn the_service_follows_the_pool(mut scene: Scene) -> Scene {
+    scene
+        .platform
+        .set("router.tcp.pool", "21000-21009")
+        .unwrap();
+    wait_for_event(&scene.acme, "db", "outside the pool");
+    wait::until_true("a new port", || {
+        scene.acme.public_port("db").unwrap() >= 21000
+    })
+    .unwrap();
+    scene.port = scene.acme.public_port("db").unwrap();
+    scene.wait_for_database("", scene.port);
+    scene
 }
 
 fn the_port_follows_the_workers(scene: &Scene) {

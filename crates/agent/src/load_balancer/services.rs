@@ -14,6 +14,8 @@ pub(super) const PUBLIC_PORTS: &str = "gatehouse/public-ports";
 const PROXY_PROTOCOL: &str = "gatehouse/proxy-protocol";
 /// Publishes the first port under this name on the routers' PostgreSQL port.
 const POSTGRES_HOST: &str = "gatehouse/postgres-host";
+/// Keeps a Service's node ports from going to another while routes lead to them.
+pub(super) const FINALIZER: &str = "gatehouse.internal/load-balancer";
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// Public ports, by the Service's own.
@@ -54,10 +56,7 @@ pub(super) struct Published {
 
 /// The Services to publish, oldest first. `zone` has the names that they may use.
 pub(super) fn read<'a>(objects: &'a [Value], zone: &str) -> Vec<Service<'a>> {
-    let is_ours = |it: &&Value| {
-        it["spec"]["type"] == "LoadBalancer" && it["spec"]["loadBalancerClass"].is_null()
-    };
-    let mut objects = Vec::from_iter(objects.iter().filter(is_ours));
+    let mut objects = Vec::from_iter(objects.iter().filter(|it| is_ours(it)));
     objects.sort_by_key(|it| text(&it["metadata"]["creationTimestamp"]));
     let service = |object| {
         let recorded = recorded(object);
@@ -68,6 +67,41 @@ pub(super) fn read<'a>(objects: &'a [Value], zone: &str) -> Vec<Service<'a>> {
         }
     };
     objects.into_iter().map(service).collect()
+}
+
+pub(super) fn is_ours(service: &Value) -> bool {
+    let spec = &service["spec"];
+    spec["type"] == "LoadBalancer"
+        && spec["loadBalancerClass"].is_null()
+        && service["metadata"]["deletionTimestamp"].is_null()
+}
+
+/// The Service's finalizers with or without [`FINALIZER`]; `None` if they are already so.
+pub(super) fn finalizers(service: &Value, is_routed: bool) -> Option<Vec<&str>> {
+    let all = service["metadata"]["finalizers"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(text);
+    let (own, mut others): (Vec<_>, Vec<_>) = all.partition(|it| *it == FINALIZER);
+    others.extend(is_routed.then_some(FINALIZER));
+    (own.is_empty() == is_routed).then_some(others)
+}
+
+/// As Kubernetes reads it: `10.0.0.9/24` is `10.0.0.0/24`.
+fn source_range(text: &str) -> Result<IpRange, String> {
+    let range = text.split_once('/').and_then(|(address, prefix)| {
+        let (address, prefix) = (address.parse().ok()?, prefix.parse().ok()?);
+        Some(IpRange::around(address, prefix)).filter(|it| it.prefix() == prefix)
+    });
+    range
+        .map_or_else(|| IpRange::parse(text), Ok)
+        .map_err(|wrong| {
+            format!(
+                "A source range is invalid, so the Service is not published: {}",
+                wrong.message
+            )
+        })
 }
 
 fn recorded(service: &Value) -> Result<Assignment, String> {
@@ -122,17 +156,9 @@ fn wish(service: &Value, zone: &str) -> Result<Wish, String> {
     if ranges.is_empty() {
         ranges.extend(list(annotation_of(service, SOURCE_RANGES)));
     }
-    let range = |it| {
-        IpRange::parse(it).map_err(|wrong| {
-            format!(
-                "A source range is invalid, so the Service is not published: {}",
-                wrong.message
-            )
-        })
-    };
     let allow = ranges
         .into_iter()
-        .map(range)
+        .map(source_range)
         .collect::<Result<BTreeSet<_>, _>>()?;
     let proxy_protocol = match annotation_of(service, PROXY_PROTOCOL) {
         "true" => true,
@@ -191,15 +217,24 @@ impl Service<'_> {
 pub(super) fn assign(services: &[Service<'_>], leased: &[u16]) -> Vec<Assignment> {
     let mut free = BTreeSet::from_iter(leased.iter().copied());
     let mut assignments = vec![Assignment::new(); services.len()];
-    // A port's current holder comes before an older Service that has just asked for it.
-    for only_if_served in [true, false] {
+    // A port's current holder comes before an older Service that has just asked for it. `kubectl replace` drops the annotation,
+    // and keeps the status.
+    type Wanted = fn(Option<u16>, &[u16]) -> Vec<u16>;
+    let passes: [Wanted; 3] = [
+        |recorded, served| Vec::from_iter(recorded.filter(|it| served.contains(it))),
+        |recorded, served| recorded.map_or_else(|| served.to_vec(), |_| Vec::new()),
+        |recorded, served| recorded.into_iter().chain(served.iter().copied()).collect(),
+    ];
+    for wanted in passes {
         for (service, assignment) in services.iter().zip(&mut assignments) {
+            let served = served_ports(service.object);
             for (own, recorded) in service.ports() {
-                let wanted = recorded.filter(|it| {
-                    !assignment.contains_key(&own)
-                        && (!only_if_served || is_served(service.object, *it))
-                });
-                assignment.extend(wanted.and_then(|it| free.take(&it)).map(|it| (own, it)));
+                if !assignment.contains_key(&own) {
+                    let public = wanted(recorded, &served)
+                        .iter()
+                        .find_map(|it| free.take(it));
+                    assignment.extend(public.map(|it| (own, it)));
+                }
             }
         }
     }
@@ -213,15 +248,16 @@ pub(super) fn assign(services: &[Service<'_>], leased: &[u16]) -> Vec<Assignment
     assignments
 }
 
-fn is_served(service: &Value, public: u16) -> bool {
+/// The public ports in a Service's status.
+fn served_ports(service: &Value) -> Vec<u16> {
     let entries = service["status"]["loadBalancer"]["ingress"]
         .as_array()
         .into_iter()
         .flatten();
-    entries
-        .filter_map(|it| it["ports"].as_array())
-        .flatten()
-        .any(|it| it["port"] == public)
+    let ports = entries.filter_map(|it| it["ports"].as_array()).flatten();
+    ports
+        .filter_map(|it| it["port"].as_u64()?.try_into().ok())
+        .collect()
 }
 
 /// The value of [`PUBLIC_PORTS`].
@@ -273,6 +309,7 @@ mod tests {
     fn a_mistake_in_a_restriction_publishes_nothing_and_keeps_the_port() {
         for (name, value) in [
             (SOURCE_RANGES, "10.0.0.0/8, office"),
+            (SOURCE_RANGES, "10.0.0.0/33"),
             (PROXY_PROTOCOL, "yes"),
             (POSTGRES_HOST, "db-apps-8.example.org"),
             (POSTGRES_HOST, ZONE),
@@ -292,7 +329,8 @@ mod tests {
 
     #[test]
     fn a_service_says_what_it_wants() {
-        let annotations = json!({SOURCE_RANGES: "10.0.0.0/8, 192.0.2.1/32", POSTGRES_HOST: "DB-apps-7.example.org"});
+        let annotations =
+            json!({SOURCE_RANGES: "10.0.0.9/8, 192.0.2.1", POSTGRES_HOST: "DB-apps-7.example.org"});
         let mut other_class = service(&json!({}));
         other_class["spec"]["loadBalancerClass"] = "example.org/own".into();
         let objects = [service(&annotations), other_class];
@@ -315,6 +353,7 @@ mod tests {
             wishes in prop::collection::vec(prop::option::of(1..8u16), 0..6),
             leased in prop::collection::btree_set(1..8u16, 0..6),
             (thief, stolen) in (0..6usize, 1..8u16),
+            replaced in 0..6usize,
         ) {
             let leased = Vec::from_iter(leased);
             let with = |port: Option<u16>| service(&json!({PUBLIC_PORTS: port.map(|it| format!("5432={it}"))}));
@@ -325,7 +364,7 @@ mod tests {
             prop_assert_eq!(given.len(), first.iter().map(BTreeMap::len).sum::<usize>());
             for (index, (object, assignment)) in objects.iter_mut().zip(&first).enumerate() {
                 let port = assignment.get(&5432).copied();
-                *object = with(if index == thief { Some(stolen) } else { port });
+                *object = with(if index == thief { Some(stolen) } else { port.filter(|_| index != replaced) });
                 object["status"] = json!({"loadBalancer": {"ingress": [{"ports": [{"port": port}]}]}});
             }
             let second = assign(&read(&objects, ZONE), &leased);

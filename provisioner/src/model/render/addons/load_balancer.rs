@@ -16,7 +16,7 @@ fn manifest() -> Manifest {
     let rules = [
         rule("", &["nodes", "services"], &["list", "watch"]),
         rule("", &["services", "services/status"], &["patch"]),
-        rule("", &["events"], &["create"]),
+        rule("", &["events"], &["create", "patch"]),
     ];
     Manifest {
         name: "rights of the load balancer controller",
