@@ -80,7 +80,12 @@ impl Section {
 
     pub(crate) fn of_response(status: u16) -> Self {
         let mut section = Self::new();
-        section.field(b":status", itoa::Buffer::new().format(status).as_bytes());
+        let mut digits = itoa::Buffer::new();
+        let field = (":status", digits.format(status));
+        match FIELDS.iter().position(|it| *it == field) {
+            Some(index) => section.integer(0xc0, 6, index),
+            None => section.field(field.0.as_bytes(), field.1.as_bytes()),
+        }
         section
     }
 

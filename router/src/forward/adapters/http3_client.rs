@@ -263,6 +263,9 @@ impl Downstream for Http3Client<'_> {
                 fields(&map).for_each(|(name, value)| section.field(name, value));
             }
         }
+        if is_final && !head.ends_response() {
+            self.stream.output.reserve(SMALL_BYTES / 2);
+        }
         self.send_section(&section);
         (self.has_responded, self.has_ended) = (is_final, is_final && head.ends_response());
         Ok(())
