@@ -17,7 +17,7 @@ use std::time::SystemTime;
 
 use bytes::BytesMut;
 use config::net::IpRange;
-use config::route::RoutePolicy;
+use config::route::{HostMatch, RoutePolicy};
 use config::router::RedirectStatus;
 use serde::Serialize;
 
@@ -88,6 +88,13 @@ pub enum Outcome {
     },
     /// The connection is relayed to an endpoint, which terminates TLS.
     PassedThrough,
+    /// The connection to a TCP port is relayed to an endpoint.
+    Relayed,
+    /// It is closed.
+    Closed {
+        /// For people.
+        why: String,
+    },
     /// Sent to https by the plain-HTTP listener.
     Redirected {
         /// 301 or 308.
@@ -196,21 +203,7 @@ pub struct FieldChanges {
 
 /// Explains what happens to a request under a snapshot. `now` tells which certificates are expired.
 pub fn explain(snapshot: &Snapshot, question: &Question, now: SystemTime) -> Explanation {
-    let mut explanation = Explanation {
-        url: question.url(),
-        outcome: Outcome::Forwarded { upgrade: None },
-        certificate: None,
-        candidates: Vec::new(),
-        rule: None,
-        allow: None,
-        reported_client: None,
-        options: RoutePolicy::default(),
-        capped: BTreeMap::new(),
-        error_page: None,
-        upstream: None,
-        fields: None,
-        offers_http3: false,
-    };
+    let mut explanation = Explanation::new(question.url());
     explanation.outcome = explanation.steps(snapshot, question, now);
     if question.https
         && let Outcome::Refused { status, .. } = explanation.outcome
@@ -224,7 +217,46 @@ pub fn explain(snapshot: &Snapshot, question: &Question, now: SystemTime) -> Exp
     explanation
 }
 
+/// Explains what happens to a client's connection to the port of a `tcp:PORT` rule.
+pub fn explain_port(snapshot: &Snapshot, rule: &HostMatch, client: IpAddr) -> Explanation {
+    let mut explanation = Explanation::new(rule.to_string());
+    let target = snapshot.routes.get(rule);
+    explanation.candidates.push(Candidate {
+        host: rule.to_string(),
+        tenant: target.map(|it| it.upstream.tenant.to_string()),
+    });
+    let routed = target.map(|it| explanation.routed(it, &snapshot.settings, client, Framing::None));
+    explanation.outcome = match routed {
+        Some(Ok(())) => Outcome::Relayed,
+        Some(Err(answer)) => Outcome::Closed {
+            why: why_refused(answer, rule.without_star()),
+        },
+        None => Outcome::Closed {
+            why: "the port has no route".to_owned(),
+        },
+    };
+    explanation
+}
+
 impl Explanation {
+    fn new(url: String) -> Self {
+        Self {
+            url,
+            outcome: Outcome::Forwarded { upgrade: None },
+            certificate: None,
+            candidates: Vec::new(),
+            rule: None,
+            allow: None,
+            reported_client: None,
+            options: RoutePolicy::default(),
+            capped: BTreeMap::new(),
+            error_page: None,
+            upstream: None,
+            fields: None,
+            offers_http3: false,
+        }
+    }
+
     /// The life of a request, as `forward` has it.
     fn steps(&mut self, snapshot: &Snapshot, question: &Question, now: SystemTime) -> Outcome {
         let settings = &snapshot.settings;
@@ -325,8 +357,12 @@ impl Explanation {
     ) -> Result<(), Answer> {
         let checked = policy::check(&target.policy, settings, client, framing);
         self.options = target.policy.clone();
+        let timeouts = match target.host.port() {
+            Some(_) => &settings.timeouts.for_tcp(),
+            None => &settings.timeouts,
+        };
         self.capped
-            .extend(target.policy.capped(&settings.timeouts, &settings.limits));
+            .extend(target.policy.capped(timeouts, &settings.limits));
         self.rule = Some(rule(target));
         self.allow = target.policy.allow.as_ref().map(|list| AllowCheck {
             ranges: list.ranges().to_vec(),

@@ -5,17 +5,18 @@ use std::time::SystemTime;
 
 use clap::Args;
 use config::net::parse_ip_address;
+use config::route::HostMatch;
 use daemon::output;
 
 use super::{ConfigArgs, FAILED, OK, REFUSED, mention_left_out, mention_registry};
 use crate::acme;
 use crate::control::build::build_once;
-use crate::explain::{InvalidQuestion, Outcome, Question, explain as answer};
+use crate::explain::{InvalidQuestion, Outcome, Question, explain as answer, explain_port};
 use crate::tls::FIRST_CERTIFICATE;
 
 #[derive(Debug, Args)]
 pub(super) struct ExplainArgs {
-    /// The URL, for example https://www.example.org/path
+    /// The URL, for example https://www.example.org/path, or a TCP port as tcp:2222
     url: String,
     #[command(flatten)]
     config: ConfigArgs,
@@ -51,7 +52,10 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
         }
     };
     let snapshot = acme::with_cached(&built.snapshot, &built.router);
-    let explanation = answer(&snapshot, &question, now);
+    let explanation = match HostMatch::parse(&args.url) {
+        Ok(rule @ HostMatch::Port(_)) => explain_port(&snapshot, &rule, question.client),
+        _ => answer(&snapshot, &question, now),
+    };
     output::print(&if args.json {
         serde_json::to_string_pretty(&explanation)? + "\n"
     } else {
@@ -68,7 +72,7 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
     }
     let is_refused = matches!(
         explanation.outcome,
-        Outcome::Refused { .. } | Outcome::HandshakeRefused { .. }
+        Outcome::Refused { .. } | Outcome::HandshakeRefused { .. } | Outcome::Closed { .. }
     );
     Ok(if args.exit_code && is_refused {
         REFUSED

@@ -41,7 +41,10 @@ pub(super) fn report(report: &ReloadReport, told: &[String], size: &SnapshotSize
     }
     if !report.needs_restart.is_empty() {
         let fields = report.needs_restart.join(", ");
-        tracing::warn!(fields, "these settings take effect only after a restart");
+        tracing::warn!(
+            fields,
+            "these settings take effect only after a restart or a binary upgrade"
+        );
     }
     tracing::info!(
         generation = report.generation,

@@ -181,6 +181,8 @@ impl Display for Outcome {
             Self::PassedThrough => {
                 f.write_str("relayed to one of the endpoints, which terminates TLS")
             }
+            Self::Relayed => f.write_str("relayed to one of the endpoints"),
+            Self::Closed { why } => write!(f, "closed: {why}"),
             Self::Redirected { status, location } => {
                 write!(f, "{status} to {location}: plain HTTP is never forwarded")
             }

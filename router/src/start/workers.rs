@@ -87,6 +87,11 @@ pub(super) enum StartError {
         /// What the kernel said.
         error: io::Error,
     },
+    /// The TCP ports would leave too few descriptors for connections.
+    #[error(
+        "the ports in `tcp` need {needed} open files, more than half of the limit of {descriptors}: raise the limit, or use fewer ports"
+    )]
+    TooManyPorts { needed: usize, descriptors: usize },
     /// The system gave no thread.
     #[error("cannot start a worker: {0}")]
     Thread(io::Error),
@@ -107,7 +112,14 @@ pub(super) fn start(
         .or_else(|| std::thread::available_parallelism().ok())
         .map_or(1, NonZeroUsize::get);
     let (ports, per_port) = (config.tcp_addresses(), count.min(WORKERS_PER_PORT));
-    let descriptors = descriptors.saturating_sub(ports.len() * (1 + per_port));
+    let needed = ports.len() * (1 + per_port);
+    if needed > descriptors / 2 {
+        return Err(StartError::TooManyPorts {
+            needed,
+            descriptors,
+        });
+    }
+    let descriptors = descriptors - needed;
     let budget = Arc::new(Budget::new(descriptors, count));
     let connections = budget.clients(config.limits.connections);
     if connections < config.limits.connections {

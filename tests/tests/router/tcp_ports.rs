@@ -86,6 +86,17 @@ fn a_client_outside_the_allow_list_reaches_nothing() {
     assert!(is_refused(&edge, PORT));
     router.wait_for_log(&["client-not-allowed"]).unwrap();
     assert_eq!(backend.connections(), 0);
+    for (client, outcome) in [("192.0.2.1", "relayed"), ("10.0.0.1", "closed")] {
+        let config = edge.configuration().display().to_string();
+        let explain = tool(&[
+            "explain", "--config", &config, "--client", client, "tcp:2222",
+        ]);
+        let text = explain.unwrap().succeed().unwrap();
+        assert!(
+            text.contains(outcome) && text.contains("tenant git"),
+            "{text}"
+        );
+    }
 }
 
 #[test]
