@@ -28,7 +28,7 @@ NEEDS_BPF='rustc-web:/usr/bin/rustc libstd-rust-web-dev-bpf:/usr/lib/rustlib/bpf
 # Some of the benches' rivals are written in C++.
 NEEDS_BENCHES='cmake:cmake make:make g++:c++'
 NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
-NEEDS_PEERS="debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
+NEEDS_PEERS="$NEEDS_CONDA debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
 NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg libnginx-mod-stream:/usr/lib/nginx/modules/ngx_stream_module.so'
 
@@ -122,7 +122,7 @@ Builds and downloads:
 
 Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME --help):
 
-  bench router    Compare the guarded router with current NGINX and HAProxy (Debian testing) and pingora-proxy: CPU time, system
+  bench router    Compare the guarded router with current NGINX and HAProxy (Debian testing), Caddy and pingora-proxy: CPU time, system
                   calls, latency, load times and memory. Needs root; about 25 minutes. Writes docs/results/router.md.
 
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
@@ -518,7 +518,7 @@ bench_beside() {
     shift 3
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $needs
-    [ "$what" != router ] || stage 'NGINX and HAProxy' unpack_peers
+    [ "$what" != router ] || stage 'NGINX, HAProxy and Caddy' unpack_peers
     case " $* " in
         *' --help '*) ;;
         *' --router'[\ =]*) [ "$what" != router ] || [ -x "$target/release/nodeguard" ] || stage 'build for release' build_shipped ;;

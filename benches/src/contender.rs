@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::built::Built;
-use crate::contenders::{haproxy, nginx, pingora, router};
+use crate::contenders::{caddy, haproxy, nginx, pingora, router};
 use crate::load::Target;
 use crate::process::Process;
 use crate::row::Row;
@@ -31,6 +31,8 @@ pub(crate) enum Contender {
     Haproxy,
     /// `benches/rival`, on pingora-proxy.
     Pingora,
+    /// conda-forge's Caddy.
+    Caddy,
 }
 
 /// What a contender does with its TLS listener.
@@ -42,6 +44,10 @@ pub(crate) enum Setup {
     TwoTenants(SocketAddr),
     /// Terminates TLS for one tenant, and uses mutual TLS to the backend.
     MutualTls,
+    /// The same, and serves HTTP/3.
+    Http3,
+    /// The same without HTTP/3, with room for more connections.
+    ManyClients,
     /// The same for [`TENANTS`] tenants, with an access log.
     ManyTenants,
     /// Passes TLS through to the backend, chosen by SNI.
@@ -58,7 +64,18 @@ impl Setup {
     }
 
     pub(crate) fn is_mutual_tls(self) -> bool {
-        matches!(self, Self::MutualTls | Self::ManyTenants)
+        matches!(
+            self,
+            Self::MutualTls | Self::Http3 | Self::ManyClients | Self::ManyTenants
+        )
+    }
+
+    /// For the peers, which allocate some memory for each in advance.
+    pub(crate) fn connections(self) -> u32 {
+        match self {
+            Self::ManyClients => 11_000,
+            _ => 9_500,
+        }
     }
 
     /// The tenants whose requests go to [`Place::backend`].
@@ -93,12 +110,13 @@ pub(crate) struct Place {
 
 impl Contender {
     /// Everybody.
-    pub(crate) const ALL: [Contender; 5] = [
+    pub(crate) const ALL: [Contender; 6] = [
         Contender::Router,
         Contender::Baseline,
         Contender::Nginx,
         Contender::Haproxy,
         Contender::Pingora,
+        Contender::Caddy,
     ];
 
     /// The name in tables and raw results.
@@ -109,6 +127,7 @@ impl Contender {
             Contender::Nginx => "nginx",
             Contender::Haproxy => "haproxy",
             Contender::Pingora => "pingora",
+            Contender::Caddy => "caddy",
         }
     }
 
@@ -117,10 +136,16 @@ impl Contender {
         !matches!(self, Contender::Router | Contender::Baseline)
     }
 
-    /// The pingora proxy has no access log, passthrough or limits.
+    /// The pingora proxy has no access log, passthrough, limits or HTTP/3. Caddy is there for HTTP/3.
     pub(crate) fn takes_part_in(self, row: Row) -> bool {
-        self != Contender::Pingora
-            || !matches!(row, Row::Tenants | Row::Passthrough | Row::NoisyNeighbour)
+        let is_http3 = row.setup() == Setup::Http3;
+        match self {
+            Contender::Pingora => {
+                !is_http3 && !matches!(row, Row::Tenants | Row::Passthrough | Row::NoisyNeighbour)
+            }
+            Contender::Caddy => is_http3,
+            _ => true,
+        }
     }
 
     /// Writes the configuration and gives the command that runs it in the foreground.
@@ -131,6 +156,7 @@ impl Contender {
             Contender::Nginx => nginx::launch(place, built),
             Contender::Haproxy => haproxy::launch(place, built),
             Contender::Pingora => Ok(pingora::launch(place, &built.rival)),
+            Contender::Caddy => caddy::launch(place, built),
         }
     }
 
@@ -142,6 +168,7 @@ impl Contender {
             Contender::Nginx => built.peer_version("nginx", "-V"),
             Contender::Haproxy => built.peer_version("haproxy", "-vv"),
             Contender::Pingora => Ok(pingora::version()),
+            Contender::Caddy => caddy::version(built),
         }
     }
 }

@@ -21,11 +21,13 @@ table inet firewall {{
     chain raw_in {{
         type filter hook prerouting priority raw
         tcp dport {{ {ports} }} notrack accept
+        udp dport {{ {ports} }} notrack accept
         tcp dport {EPHEMERAL_PORTS} tcp flags & (ack | rst) != 0 notrack
     }}
     chain raw_out {{
         type filter hook output priority raw
         tcp sport {{ {ports}, {EPHEMERAL_PORTS} }} notrack
+        udp sport {{ {ports} }} notrack
     }}
     chain input {{
         type filter hook input priority filter; policy drop

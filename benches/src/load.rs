@@ -5,6 +5,7 @@ pub(crate) mod exchange;
 pub(crate) mod h2load;
 pub(crate) mod handshake;
 pub(crate) mod hosts;
+pub(crate) mod http3;
 pub(crate) mod idle;
 
 use std::net::SocketAddr;
@@ -13,9 +14,10 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use rustls::pki_types::CertificateDer;
 
-use crate::backend::{DOWNLOAD, IMAGE, LARGE, SMALL};
+use crate::backend::{DOWNLOAD, IMAGE, LARGE, LARGE_BYTES, SMALL, SMALL_BYTES};
 use crate::load::exchange::Version;
 use crate::load::h2load::{Plan, Scheme};
+use crate::load::http3::File;
 use crate::row::Row;
 use crate::tenants::{self, TENANTS};
 
@@ -77,6 +79,25 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
                 ..h1
             })
         }
+        Row::MtlsH3 => http3::run(
+            File {
+                path: SMALL,
+                bytes: SMALL_BYTES,
+            },
+            16,
+            requests,
+            target,
+        ),
+        Row::MtlsBodyH3 => http3::run(
+            File {
+                path: LARGE,
+                bytes: LARGE_BYTES,
+            },
+            4,
+            requests,
+            target,
+        ),
+        Row::HandshakeQuic => http3::handshakes(requests, target),
         Row::Page => h2load::run(&Plan {
             scheme: Scheme::TlsH2,
             path: IMAGE,
@@ -102,7 +123,13 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
         }
         Row::Handshake => handshake::run(Version::Tls13, requests, target),
         Row::HandshakeTls12 => handshake::run(Version::Tls12, requests, target),
-        Row::Latency | Row::Memory | Row::MtlsMemory | Row::Idle | Row::NoisyNeighbour => {
+        Row::Latency
+        | Row::BusyLatency
+        | Row::Active
+        | Row::Memory
+        | Row::MtlsMemory
+        | Row::Idle
+        | Row::NoisyNeighbour => {
             bail!("the row {} has a load of its own", row.name())
         }
     }

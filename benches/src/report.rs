@@ -14,7 +14,7 @@ use crate::record::Record;
 use crate::row::{RESTART_ROUNDS, Unit};
 use crate::summary::{RowSummary, Verdict};
 use crate::tenants::TENANTS;
-use crate::window::LATENCY_RATE;
+use crate::window::{ACTIVE_AT_A_TIME, BUSY_RATE, LATENCY_RATE};
 
 /// The whole document.
 pub(crate) fn document(record: &Record) -> String {
@@ -56,7 +56,7 @@ fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "\
-The router behind its node guard, beside NGINX, HAProxy and a proxy built on pingora behind an equivalent
+The router behind its node guard, beside NGINX, HAProxy, Caddy and a proxy built on pingora behind an equivalent
 nftables firewall. Lower is better. The ratio is the
 router's cost divided by the best peer's: the median of all rounds, and its 95 % confidence interval.
 A target is met or missed only if the whole interval is on one side of it.
@@ -157,7 +157,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
     let (rig, core) = (settings.rig_core, settings.contender_core);
     writeln!(text, "## Method\n")?;
     let client = format!(
-        "{}; rustls for handshakes, tenants, latency and idle connections",
+        "{}; rustls for handshakes, tenants, latency and idle connections; quinn for HTTP/3",
         record.client
     );
     let contenders = record.contenders.iter();
@@ -198,7 +198,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
 - System calls are counted with `perf stat` over all threads, in one more window that is not timed.
 - CPU is the user and kernel time of the contender's processes, divided by requests. Requests per
   second are for information: the client's core is often the bottleneck.
-- HTTP/1.1 rows use 32 connections. HTTP/2 rows use 16, with 16 streams each for 1 KiB and 4 for
+- HTTP/1.1 rows use 32 connections. HTTP/2 and HTTP/3 rows use 16, with 16 streams each for 1 KiB and 4 for
   64 KiB. The backend is NGINX, serving from memory over keep-alive connections.
 - TLS on both sides is the path to a cluster's ingress: HTTP/1.1 over kept-alive TLS 1.3 connections, with both
   certificates verified. The backend allows only TLS_AES_128_GCM_SHA256. Other rows forward plain HTTP.
@@ -209,7 +209,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
 - The client offers TLS_AES_128_GCM_SHA256 and X25519 only (TLS 1.2: ECDHE-ECDSA-AES128-GCM-SHA256),
   checks that it got them, and never resumes a session. All contenders use one ECDSA P-256
   certificate. The machine's OpenSSL configuration is ignored.
-- Latency: {LATENCY_RATE} requests per second over {CONNECTIONS} connections, counted from when a request was due.
+- Latency: {LATENCY_RATE}, or at the high rate {BUSY_RATE}, requests per second over {CONNECTIONS} connections, counted from when a request was due.
   Client, backend and contender have real-time priority, and an idle-priority loop keeps both cores awake.
   The typical p99 is the median of the p99s of each quarter second, because the virtual machine's own
   stalls decide the p99 of a whole window.
@@ -218,11 +218,12 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   sizes the peers' socket buffers. Both use a new HTTP/2 connection, and are timed from h2load's start to its exit.
 - Memory is the proportional set size of a new process while no other contender runs, without the kernel's socket buffers. The
   peak is taken during the four request rows. The idle figure is the growth for {idle} TLS 1.3
-  connections that carried one request each.
+  connections that carried one request each. Active connections use HTTP/1.1, and {ACTIVE_AT_A_TIME} of them have a request in flight.
 - NGINX and HAProxy are Debian testing's, with their own libraries, and
   [tuned](../../benches/src/contenders): upstream keep-alive; for NGINX 64 KiB buffers and no response
   buffering; for HAProxy splice in passthrough, and its default buffers, since larger ones cost it more.
-  The pingora proxy has no passthrough and no access log.\n"
+  NGINX sends QUIC packets in batches (GSO), as HAProxy and Caddy do by default. Caddy is conda-forge's, with `GOGC=400`, and takes part only in
+  the rows of HTTP/3. The pingora proxy has no HTTP/3, passthrough or access log.\n"
     )?;
     writeln!(text, "Every contender sets the same forwarding headers:\n")?;
     writeln!(text, "| | Headers at the backend |\n|---|---|")?;

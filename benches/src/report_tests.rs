@@ -131,9 +131,9 @@ fn a_missing_window_leaves_the_verdict_open() {
 #[test]
 fn each_row_has_its_target_and_a_baseline_is_no_peer() {
     for (row, router, expected) in [
-        (Row::MtlsH1, 7_500, "0.75: met"),
+        (Row::MtlsH1, 6_500, "0.65: met"),
         (Row::Tenants, 7_600, "0.75: **missed**"),
-        (Row::Handshake, 7_600, "0.75: **missed**"),
+        (Row::Handshake, 8_100, "0.80: **missed**"),
         (Row::Redirect, 9_900, "below 1.00: met"),
         (Row::Passthrough, 10_000, "below 1.00: **missed**"),
         (Row::Latency, 10_000, "1.00: met"),

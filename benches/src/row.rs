@@ -22,6 +22,10 @@ pub(crate) enum Row {
     MtlsBodyH1,
     /// `body-h2` with mutual TLS to the backend.
     MtlsBodyH2,
+    /// HTTP/3 with mutual TLS to the backend, 1 KiB responses.
+    MtlsH3,
+    /// The same with 64 KiB responses.
+    MtlsBodyH3,
     /// `mtls-h1` for 1,000 tenants in turn, with the access log on.
     Tenants,
     /// `memory` with mutual TLS to the backend.
@@ -42,10 +46,14 @@ pub(crate) enum Row {
     #[value(name = "handshake-tls12")]
     #[serde(rename = "handshake-tls12")]
     HandshakeTls12,
+    /// A QUIC connection with a full handshake per request.
+    HandshakeQuic,
     /// TLS passed through by SNI, 64 KiB responses.
     Passthrough,
     /// The 99th percentile of latency at a fixed rate.
     Latency,
+    /// The same at a high rate, with mutual TLS to the backend.
+    BusyLatency,
     /// The time to load a page of many images over a slow line.
     Page,
     /// The time of a download from a backend 30 ms away.
@@ -54,6 +62,8 @@ pub(crate) enum Row {
     Memory,
     /// Memory of TLS connections that rest after one request.
     Idle,
+    /// Peak memory with 10,000 connections that send requests in turn.
+    Active,
     /// Latency and errors of one tenant while another hangs, floods or downloads slowly.
     NoisyNeighbour,
 }
@@ -100,11 +110,13 @@ impl fmt::Display for Goal {
 
 impl Row {
     /// Every row, in the order of the report.
-    pub(crate) const ALL: [Row; 20] = [
+    pub(crate) const ALL: [Row; 25] = [
         Row::MtlsH1,
         Row::MtlsH2,
         Row::MtlsBodyH1,
         Row::MtlsBodyH2,
+        Row::MtlsH3,
+        Row::MtlsBodyH3,
         Row::Tenants,
         Row::MtlsMemory,
         Row::Redirect,
@@ -114,12 +126,15 @@ impl Row {
         Row::BodyH2,
         Row::Handshake,
         Row::HandshakeTls12,
+        Row::HandshakeQuic,
         Row::Passthrough,
         Row::Latency,
+        Row::BusyLatency,
         Row::Page,
         Row::Distant,
         Row::Memory,
         Row::Idle,
+        Row::Active,
         Row::NoisyNeighbour,
     ];
 
@@ -130,6 +145,11 @@ impl Row {
             Row::MtlsH2 => "mtls-h2",
             Row::MtlsBodyH1 => "mtls-body-h1",
             Row::MtlsBodyH2 => "mtls-body-h2",
+            Row::MtlsH3 => "mtls-h3",
+            Row::MtlsBodyH3 => "mtls-body-h3",
+            Row::HandshakeQuic => "handshake-quic",
+            Row::BusyLatency => "busy-latency",
+            Row::Active => "active",
             Row::Tenants => "tenants",
             Row::MtlsMemory => "mtls-memory",
             Row::Redirect => "redirect",
@@ -156,6 +176,11 @@ impl Row {
             Row::MtlsH2 => "CPU per request, TLS on both sides, HTTP/2, 1 KiB",
             Row::MtlsBodyH1 => "CPU per request, TLS on both sides, HTTP/1.1, 64 KiB",
             Row::MtlsBodyH2 => "CPU per request, TLS on both sides, HTTP/2, 64 KiB",
+            Row::MtlsH3 => "CPU per request, TLS on both sides, HTTP/3, 1 KiB",
+            Row::MtlsBodyH3 => "CPU per request, TLS on both sides, HTTP/3, 64 KiB",
+            Row::HandshakeQuic => "CPU per new connection, QUIC",
+            Row::BusyLatency => "Typical p99 latency at a high rate, TLS on both sides",
+            Row::Active => "Peak memory with 10,000 active connections, TLS on both sides",
             Row::Tenants => "CPU per request, TLS on both sides, 1,000 tenants, access log",
             Row::MtlsMemory => "Peak memory under load, TLS on both sides",
             Row::Redirect => "CPU per redirect to HTTPS",
@@ -179,6 +204,17 @@ impl Row {
         match (self, self.unit()) {
             // The kernel's share alone is near or above 0.75.
             (Row::Redirect | Row::Passthrough, _) => Goal::Below(1.0),
+            (Row::MtlsH1, _) => Goal::AtMost(0.65),
+            (Row::MtlsH2, _) => Goal::AtMost(0.6),
+            (Row::MtlsBodyH1 | Row::MtlsBodyH2 | Row::Active, _) => Goal::AtMost(0.7),
+            (
+                Row::MtlsH3
+                | Row::MtlsBodyH3
+                | Row::Handshake
+                | Row::HandshakeTls12
+                | Row::HandshakeQuic,
+                _,
+            ) => Goal::AtMost(0.8),
             (_, Unit::CpuPerRequest) => Goal::AtMost(0.75),
             _ => Goal::AtMost(1.0),
         }
@@ -187,9 +223,14 @@ impl Row {
     /// How contenders are configured. `noisy-neighbour` adds its second tenant to this.
     pub(crate) fn setup(self) -> Setup {
         match self {
-            Row::MtlsH1 | Row::MtlsH2 | Row::MtlsBodyH1 | Row::MtlsBodyH2 | Row::MtlsMemory => {
-                Setup::MutualTls
-            }
+            Row::MtlsH1
+            | Row::MtlsH2
+            | Row::MtlsBodyH1
+            | Row::MtlsBodyH2
+            | Row::MtlsMemory
+            | Row::BusyLatency => Setup::MutualTls,
+            Row::MtlsH3 | Row::MtlsBodyH3 | Row::HandshakeQuic => Setup::Http3,
+            Row::Active => Setup::ManyClients,
             Row::Tenants => Setup::ManyTenants,
             Row::Passthrough => Setup::Passthrough,
             _ => Setup::Proxy,
@@ -199,9 +240,9 @@ impl Row {
     pub(crate) fn unit(self) -> Unit {
         match self {
             Row::Idle => Unit::BytesPerConnection,
-            Row::Latency | Row::NoisyNeighbour => Unit::Latency,
+            Row::Latency | Row::BusyLatency | Row::NoisyNeighbour => Unit::Latency,
             Row::Page | Row::Distant => Unit::Elapsed,
-            Row::Memory | Row::MtlsMemory => Unit::Bytes,
+            Row::Memory | Row::MtlsMemory | Row::Active => Unit::Bytes,
             _ => Unit::CpuPerRequest,
         }
     }
@@ -212,13 +253,14 @@ impl Row {
             Row::Redirect => 40_000.0,
             Row::H1 | Row::H2 => 16_000.0,
             Row::BodyH1 | Row::BodyH2 | Row::Passthrough => 6_000.0,
-            Row::MtlsH1 | Row::MtlsH2 | Row::Tenants => 12_000.0,
-            Row::MtlsBodyH1 | Row::MtlsBodyH2 => 3_000.0,
+            Row::MtlsH1 | Row::MtlsH2 | Row::MtlsH3 | Row::Tenants => 12_000.0,
+            Row::MtlsBodyH1 | Row::MtlsBodyH2 | Row::MtlsBodyH3 => 3_000.0,
             Row::Memory | Row::MtlsMemory => 2_000.0,
             Row::Latency => f64::from(crate::window::LATENCY_RATE),
-            Row::Handshake | Row::HandshakeTls12 => 1_500.0,
+            Row::Handshake | Row::HandshakeTls12 | Row::HandshakeQuic => 1_500.0,
+            Row::BusyLatency => f64::from(crate::window::BUSY_RATE),
             Row::NoisyNeighbour => f64::from(crate::neighbour::steady::RATE),
-            Row::Idle | Row::Page | Row::Distant => return 0,
+            Row::Idle | Row::Active | Row::Page | Row::Distant => return 0,
         };
         // The command line bounds seconds, so the product fits.
         (per_second * seconds) as u32

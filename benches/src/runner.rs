@@ -44,7 +44,9 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
     let mut contenders = chosen(&bench.contender, Contender::value_variants());
     contenders.extend(bench.baseline.as_ref().map(|_| Contender::Baseline));
     let built = build(&bench, &contenders)?;
-    raise_file_limit(u64::from(bench.idle_connections) + SPARE_FILES)?;
+    raise_file_limit(
+        u64::from(bench.idle_connections.max(window::ACTIVE_CONNECTIONS)) + SPARE_FILES,
+    )?;
     let is_published = everything && bench.out.is_none();
     let machine = publication::machine(bench.rounds, is_published, bench.anyway)?;
     let cores = Cores::claim()?;
@@ -68,7 +70,7 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
         };
         let backend = rig.backend(row.setup(), backend_host)?;
         client_host.run(|| match row {
-            Row::Idle | Row::Memory | Row::MtlsMemory => {
+            Row::Idle | Row::Active | Row::Memory | Row::MtlsMemory => {
                 rig.restart_each(row, &contenders, &backend)
             }
             Row::NoisyNeighbour => rig.disturb(&contenders, &backend),
@@ -227,7 +229,7 @@ impl<'a> Rig<'a> {
         let rounds = self.record.settings.rounds;
         let requests = row.requests(self.record.settings.seconds);
         let _quiet = match row {
-            Row::Latency => Some(self.quiet(&all, backend)?),
+            Row::Latency | Row::BusyLatency => Some(self.quiet(&all, backend)?),
             _ => None,
         };
         for standing in &all {

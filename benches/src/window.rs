@@ -7,11 +7,14 @@ use anyhow::{Context, Result, ensure};
 use harness::bench::measure;
 
 use crate::access_log::Tail;
+use crate::backend::SMALL;
 use crate::contender::Standing;
+use crate::load::exchange::Connection;
 use crate::load::{self, hosts, idle};
 use crate::neighbour::steady;
 use crate::record::Window;
 use crate::row::Row;
+use crate::site::HOST;
 use crate::system_calls;
 use crate::tenants::TENANTS;
 
@@ -19,6 +22,12 @@ use crate::tenants::TENANTS;
 const SETTLE: Duration = Duration::from_millis(50);
 /// Requests per second in the row `latency`.
 pub(crate) const LATENCY_RATE: u32 = 4_000;
+/// And in the row `busy-latency`.
+pub(crate) const BUSY_RATE: u32 = 12_000;
+/// Connections in the row `active`.
+pub(crate) const ACTIVE_CONNECTIONS: u32 = 10_000;
+/// How many of them have a request in flight.
+pub(crate) const ACTIVE_AT_A_TIME: usize = 250;
 /// How often memory is sampled in the row `memory`.
 const SAMPLE: Duration = Duration::from_millis(50);
 
@@ -27,7 +36,9 @@ pub(crate) fn take(row: Row, round: u32, count: u32, standing: &Standing) -> Res
     let start = Instant::now();
     let (count, used, wall) = match row {
         Row::Idle => (count, idle_memory(count, standing)?, start.elapsed()),
-        Row::Latency => (1, p99(count, standing)?, start.elapsed()),
+        Row::Latency => (1, p99(count, LATENCY_RATE, standing)?, start.elapsed()),
+        Row::BusyLatency => (1, p99(count, BUSY_RATE, standing)?, start.elapsed()),
+        Row::Active => (1, active_memory(standing)?, start.elapsed()),
         Row::Memory | Row::MtlsMemory => (1, peak_memory(count, standing)?, start.elapsed()),
         Row::Page | Row::Distant => {
             // Above a second, h2load rounds its own time to 10 ms.
@@ -95,8 +106,8 @@ fn idle_memory(count: u32, standing: &Standing) -> Result<u64> {
 }
 
 /// The typical 99th percentile of latency at a fixed rate, in nanoseconds.
-fn p99(requests: u32, standing: &Standing) -> Result<u64> {
-    let latencies = steady::run(requests, LATENCY_RATE, &standing.target)?;
+fn p99(requests: u32, rate: u32, standing: &Standing) -> Result<u64> {
+    let latencies = steady::run(requests, rate, &standing.target)?;
     let failed = latencies.errors();
     ensure!(failed == 0, "{failed} of {requests} requests failed");
     Ok(u64::from(latencies.typical_p99().context("no requests")?) * 1_000)
@@ -104,11 +115,29 @@ fn p99(requests: u32, standing: &Standing) -> Result<u64> {
 
 /// The most bytes that a contender holds while it serves `requests` of each kind.
 fn peak_memory(requests: u32, standing: &Standing) -> Result<u64> {
-    let (pids, target) = (standing.process.pids()?, &standing.target);
+    let rows = [Row::H1, Row::H2, Row::BodyH1, Row::BodyH2];
+    let run = |row| load::run(row, requests, &standing.target).map(drop);
+    peak_during(standing, || rows.into_iter().try_for_each(run))
+}
+
+/// The most bytes that a contender holds while each of many connections gets two more responses.
+fn active_memory(standing: &Standing) -> Result<u64> {
+    let mut connections = idle::open(ACTIVE_CONNECTIONS, &standing.target)?;
+    peak_during(standing, || {
+        for _ in 0..2 {
+            for batch in connections.chunks_mut(ACTIVE_AT_A_TIME) {
+                batch.iter_mut().try_for_each(|it| it.send(HOST, SMALL))?;
+                batch.iter_mut().try_for_each(Connection::small)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn peak_during(standing: &Standing, load: impl FnOnce() -> Result<()> + Send) -> Result<u64> {
+    let pids = standing.process.pids()?;
     thread::scope(|scope| {
-        let rows = [Row::H1, Row::H2, Row::BodyH1, Row::BodyH2];
-        let run = move |row| load::run(row, requests, target).map(drop);
-        let load = scope.spawn(move || rows.into_iter().try_for_each(run));
+        let load = scope.spawn(load);
         let mut peak = 0;
         while !load.is_finished() {
             peak = peak.max(measure::memory(&pids)?);

@@ -14,7 +14,7 @@ exec valgrind --quiet --tool=callgrind --demangle=no --compress-strings=no --cal
 SCRIPT
     chmod +x "$scratch/traced"
     stage trace "$root/x" bench router --router "$scratch/traced" --contenders router --rounds 1 --seconds 0.1 --out "$scratch" \
-        --rows mtls-h1,mtls-body-h1,mtls-body-h2,redirect,body-h1,handshake,handshake-tls12,passthrough
+        --rows mtls-h1,mtls-body-h1,mtls-body-h2,mtls-body-h3,redirect,body-h1,handshake,handshake-tls12,passthrough
     function_patterns "$scratch"/calls.* >router/hot-code.txt
     finish
 }

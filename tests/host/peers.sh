@@ -1,11 +1,17 @@
 # shellcheck shell=sh disable=SC2154 # target and the functions are those of ./x
-# The peers of `./x bench router`: Debian testing's NGINX and HAProxy with their libraries, unpacked into a root directory
+# The peers of `./x bench router`: Debian testing's NGINX and HAProxy with their libraries, and Caddy, unpacked into a root directory
 # of their own and never installed. Read by ./x. Delete the directory to get newer versions.
 set -eu
 
 PEER_PACKAGES='nginx libnginx-mod-stream haproxy'
 
-unpack_peers() (
+unpack_peers() {
+    unpack_debian_peers &&
+        conda_forge "$target/peers/caddy" 1 bin \
+            linux-64/caddy-2.11.2-hfc2019e_0.conda:b8bdc235d38389f7cce76b8f75ce36d47e3f5bb7af631883328d9793be350622
+}
+
+unpack_debian_peers() (
     [ ! -d "$target/peers" ] || exit 0
     new=$target/peers.partial
     rm -rf "$new" && mkdir -p "$new/apt/lists/partial" "$new/apt/archives/partial" && cd "$new" && : >apt/status || exit

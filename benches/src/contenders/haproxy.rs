@@ -58,6 +58,11 @@ fn collect_log(socket: &Path, file: &Path) -> io::Result<()> {
 fn configuration(place: &Place, pair: &str) -> String {
     let (http, https, home) = (place.http, place.https, place.home.display());
     let backends: String = place.setup.tenants().map(|it| backend(place, it)).collect();
+    let connections = place.setup.connections();
+    let quic = match place.setup {
+        Setup::Http3 => format!("\n    bind quic4@{https} ssl crt {pair} alpn h3"),
+        _ => String::new(),
+    };
     let choice = match place.setup {
         Setup::ManyTenants => format!("%[req.hdr(host),field(1,:),map_str({home}/hosts.map)]"),
         _ => format!(
@@ -94,7 +99,8 @@ backend noisy
         "\
 global
     nbthread 1
-    maxconn 9500
+    maxconn {connections}
+    no strict-limits
     ssl-default-bind-options ssl-min-ver TLSv1.2
     ssl-default-bind-curves X25519:P-256
 defaults
@@ -110,7 +116,7 @@ frontend plain
     bind {http}
     http-request redirect scheme https code 308
 frontend secure
-    bind {https} ssl crt {pair} alpn h2,http/1.1
+    bind {https} ssl crt {pair} alpn h2,http/1.1{quic}
     http-request del-header X-Forwarded-For
     option forwardfor
     http-request set-header X-Forwarded-Proto https

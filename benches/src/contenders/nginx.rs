@@ -89,7 +89,7 @@ fn configuration(place: &Place) -> String {
         ),
         None => "access_log off;".to_owned(),
     };
-    let temporary = temporary_files(home);
+    let (temporary, connections) = (temporary_files(home), setup.connections());
     let (certificate, key, home) = (certificate.display(), key.display(), home.display());
     format!(
         "\
@@ -99,7 +99,7 @@ worker_processes 1;
 worker_rlimit_nofile 20000;
 pid {home}/nginx.pid;
 error_log stderr error;
-events {{ worker_connections 9500; }}
+events {{ worker_connections {connections}; }}
 http {{
     {log}
     server_names_hash_max_size 8192;
@@ -132,6 +132,10 @@ http {{
 fn tenant(place: &Place, tenant: u32) -> String {
     let Place { https, backend, .. } = place;
     let (name, host) = (tenants::name(tenant), tenants::host(tenant));
+    let quic = match place.setup {
+        Setup::Http3 => format!("\n        listen {https} quic reuseport;\n        quic_gso on;"),
+        _ => String::new(),
+    };
     let pass = match &place.credentials {
         Some(credentials) => {
             let pair = credentials.pair(tenant);
@@ -156,12 +160,12 @@ fn tenant(place: &Place, tenant: u32) -> String {
         keepalive_timeout 55s;
     }}
     server {{
-        listen {https} ssl;
+        listen {https} ssl;{quic}
         server_name {host};
         location / {{
             {pass}
             proxy_http_version 1.1;
-            proxy_set_header Host $http_host;
+            proxy_set_header Host $host;
             proxy_set_header Connection \"\";
             proxy_set_header X-Forwarded-For $remote_addr;
             proxy_set_header X-Forwarded-Proto https;

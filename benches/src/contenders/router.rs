@@ -69,6 +69,12 @@ pub(crate) fn version(binary: &Path) -> String {
 fn settings(place: &Place, certificates: &Path) -> String {
     let Place { http, https, .. } = place;
     let certificates = certificates.display();
+    // A baseline may predate the setting.
+    let http3 = if place.setup == Setup::Http3 {
+        ", http3: true"
+    } else {
+        ""
+    };
     let log = match &place.access_log {
         Some(file) => format!("access_log_file: {}", file.display()),
         None => "access_log: false".to_owned(),
@@ -76,7 +82,7 @@ fn settings(place: &Place, certificates: &Path) -> String {
     format!(
         "\
 http: {{addresses: [\"{http}\"], redirect: 308}}
-https: {{addresses: [\"{https}\"]}}
+https: {{addresses: [\"{https}\"]{http3}}}
 certificates: {{directory: {certificates}, default: bench}}
 routes: [routes.d]
 state: state
