@@ -392,7 +392,7 @@ impl Mapping for Timeouts {
             "Idle timeout of a connection to a TCP port or to the PostgreSQL listener.",
             duration()
                 .within(SECOND, 30 * DAY)
-                .usually(10 * SECOND, 30 * DAY),
+                .usually(60 * SECOND, 30 * DAY),
             json!("24h"),
         );
         let ejection = f.inherited(
