@@ -94,7 +94,15 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             plan.steps
                 .push(Step::new(phase.name, &seen.host.name, what, reason, action));
         }
+        let first = plan.steps.len();
         plan.components(phase, view, seen);
+        // Another worker takes new connections meanwhile.
+        for step in plan.steps[first..]
+            .iter_mut()
+            .filter(|it| restarts_relay(it))
+        {
+            step.alone = true;
+        }
         // After the registrar's configuration, which must fit the new token's address.
         if due.is_some() && !is_new {
             let (what, reason) = (
@@ -124,6 +132,10 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
     mutual_tls::plan_probe(phase, view, plan);
     mutual_tls::plan_advance(phase, view, plan);
+}
+
+fn restarts_relay(step: &Step) -> bool {
+    matches!(&step.action, Action::Component(component, change) if component.unit == Some(agent::tcp_relay::UNIT) && !change.installs)
 }
 
 fn plan_load_balancer(

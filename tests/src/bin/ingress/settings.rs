@@ -50,7 +50,11 @@ impl Settings {
              proxy_buffering {buffering}; proxy_set_header X-Forwarded-Proto {scheme};\n{}\n",
             get("http-snippets", "")
         );
-        for line in template.lines() {
+        // What precedes the image's own template is for closed Ingresses.
+        let own = template
+            .split_once("{{else}}\n")
+            .map_or(template, |it| it.1);
+        for line in own.lines() {
             let line = line.strip_prefix("{{if true}}").unwrap_or(line);
             if !line.starts_with("{{") {
                 http += &format!("{line}\n");
