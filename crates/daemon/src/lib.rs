@@ -4,21 +4,19 @@
 
 #![forbid(unsafe_code)]
 
-pub mod cli;
-pub mod colour;
 pub mod control;
 pub mod drain;
 pub mod error;
 pub mod files;
 pub mod logging;
 pub mod notify;
-pub mod output;
 pub mod page;
 pub mod probe;
 pub mod process;
 pub mod prometheus;
 pub mod script;
 pub mod status_page;
-pub mod table;
 pub mod timestamp;
 pub mod watch;
+
+pub use terminal::{cli, colour, output, table};

@@ -1,7 +1,5 @@
 //! Tables for people: columns as wide as what stands in them, folded where a terminal is narrower.
 
-use std::io;
-
 use comfy_table::{ContentArrangement, Table, presets};
 
 /// A head and rows. A cell stays on one line, unless stdout is a terminal without the room for it.
@@ -10,9 +8,12 @@ pub fn table<const N: usize>(
     head: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let width = rustix::termios::tcgetwinsize(io::stdout()).map(|it| it.ws_col);
+    #[cfg(unix)]
+    let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(0, |it| it.ws_col);
+    #[cfg(not(unix))]
+    let width = 0;
     // A terminal that does not know its width says 0.
-    drawn(head, rows, width.ok().filter(|it| *it > 0))
+    drawn(head, rows, (width > 0).then_some(width))
 }
 
 fn drawn<const N: usize>(
