@@ -31,6 +31,7 @@ pub mod route;
 pub mod router;
 pub mod schema;
 pub mod secret;
+pub mod yaml;
 
 use std::path::Path;
 

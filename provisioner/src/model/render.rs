@@ -34,7 +34,8 @@ mod storage;
 mod unit;
 pub mod volumes;
 pub(crate) mod wireguard;
-pub(crate) mod yaml;
+
+pub(crate) use config::yaml;
 
 #[cfg(test)]
 mod tests;
