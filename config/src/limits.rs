@@ -7,6 +7,9 @@ use crate::reader::{Fields, Mapping, declare_mapping};
 /// The largest value of any limit.
 pub const MAX_LIMIT: u32 = 10_000_000;
 
+/// Upper bounds of the buckets of a tenant's latency, in microseconds. There are few, because each is a time series for each tenant.
+pub const LATENCY_BOUNDS: [u64; 6] = [5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000];
+
 /// Limits on one router, over all of its workers. `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrafficLimits {

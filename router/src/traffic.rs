@@ -3,8 +3,7 @@
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Upper bounds of the latency buckets, in microseconds. There are few, because each is a time series for each tenant.
-pub(crate) const BOUNDS: [u64; 6] = [5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000];
+pub(crate) use config::limits::LATENCY_BOUNDS as BOUNDS;
 
 /// Recent traffic is that of the current period and the one before, in seconds.
 const PERIOD: u64 = 30;

@@ -15,6 +15,7 @@ use super::{Answer, Client, ClientError, DEADLINE, Events, MAX_ANSWER, MAX_LIST,
 use crate::limits::{LimitsPage, LimitsSpec, TenantLimits};
 use crate::mutual_tls::{ClientCa, ClientCaRotated, EndpointRoutes, ProbeSpec, Probed};
 use crate::ports::{PortLease, Ports};
+use crate::traffic::Traffic;
 use crate::types::{
     Announced, Announcement, Health, HostCoverage, Instance, Instances, NewToken, Revoked, Route,
     RouteSpec, Routes, Token, TokenSpec, Tokens, Zone, ZonePut, ZoneSpec, ZoneTaken, Zones,
@@ -285,6 +286,14 @@ impl Client {
         let path = format!("/v1/endpoints/{}", encoded(&address.to_string()));
         self.json(plain(Method::GET, path), MAX_ANSWER, DEADLINE)
             .await
+    }
+
+    /// The traffic of all tenants on this registry's router.
+    pub async fn traffic(&self) -> Result<Traffic, ClientError> {
+        /// Enough for 100,000 tenants.
+        const MAX_BYTES: usize = 32 << 20;
+        let question = plain(Method::GET, "/v1/traffic".to_owned());
+        self.json(question, MAX_BYTES, DEADLINE).await
     }
 
     /// Makes this registry's router try an endpoint.

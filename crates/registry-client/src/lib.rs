@@ -27,6 +27,7 @@ pub mod scripted;
 mod tests;
 pub mod token;
 pub mod tolerant;
+pub mod traffic;
 pub mod types;
 
 use std::collections::VecDeque;

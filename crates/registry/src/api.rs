@@ -20,6 +20,7 @@ mod responses;
 mod routes;
 pub mod stale;
 mod tokens;
+mod traffic;
 mod valid;
 mod watch;
 mod zones;
@@ -149,6 +150,7 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(ports::list, ports::lease))
         .routes(routes!(limits::list))
         .routes(routes!(limits::put, limits::delete))
+        .routes(routes!(traffic::traffic))
         .routes(routes!(tokens::list, tokens::create))
         .routes(routes!(tokens::revoke))
         .routes(routes!(client_ca::get))

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::State;
 use registry_client::mutual_tls::{EndpointRoute, EndpointRoutes, ProbeSpec, Probed};
+use registry_client::traffic::TenantTraffic;
 
 use super::conditions::Unconditional;
 use super::extract::{Json, NoQuery, Path};
@@ -22,6 +23,9 @@ const MAX_ROUTES: usize = 1000;
 pub trait Endpoints: Send + Sync {
     /// The active routes with an endpoint at this address. It may read the whole route table.
     fn routes_to(&self, address: IpAddr) -> Vec<EndpointRoute>;
+
+    /// The counters of every tenant that has had traffic.
+    fn traffic(&self) -> Vec<TenantTraffic>;
 
     /// Requests `/healthz` from an endpoint, with a timeout.
     fn probe(&self, spec: ProbeSpec) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;

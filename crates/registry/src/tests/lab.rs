@@ -72,6 +72,10 @@ impl FileNames for OneFile {
 struct NoProxy;
 
 impl Endpoints for NoProxy {
+    fn traffic(&self) -> Vec<registry_client::traffic::TenantTraffic> {
+        Vec::new()
+    }
+
     fn routes_to(&self, _: IpAddr) -> Vec<EndpointRoute> {
         Vec::new()
     }

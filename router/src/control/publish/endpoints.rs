@@ -7,9 +7,10 @@ use std::sync::Arc;
 use config::route::UpstreamProtocol;
 use registry::api::Endpoints;
 use registry_client::mutual_tls::{EndpointRoute, ProbeSpec};
+use registry_client::traffic::TenantTraffic;
 use registry_client::types::Check;
 
-use super::Control;
+use super::{Control, lock};
 use crate::control::registry::trust;
 use crate::tls::ClientConfigs;
 use crate::upstream::health::check_once;
@@ -18,6 +19,23 @@ use crate::upstream::{Endpoint, Retired};
 const PROBE_SECONDS: u32 = 3;
 
 impl Endpoints for Control {
+    fn traffic(&self) -> Vec<TenantTraffic> {
+        let tenants = Arc::clone(&lock(&self.state).interner.tenants);
+        let mut all = Vec::new();
+        for tenant in tenants.all() {
+            let total = tenant.traffic.read().map(|it| it.total);
+            all.extend(total.map(|it| TenantTraffic {
+                tenant: tenant.name().to_owned(),
+                requests: it.requests(),
+                client_errors: it.statuses[4],
+                server_errors: it.server_errors(),
+                latency_microseconds: it.microseconds,
+                latency_buckets: it.durations.into(),
+            }));
+        }
+        all
+    }
+
     fn routes_to(&self, address: IpAddr) -> Vec<EndpointRoute> {
         let mut routes = Vec::new();
         for target in self.published.load_full().routes.iter() {
