@@ -1,0 +1,88 @@
+//! Logins and sessions.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// How users can log in, besides with an account's password.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct LoginMethods {
+    /// Whether the operator has an OpenID Connect provider.
+    pub oidc: bool,
+}
+
+/// A login with an account's password.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PasswordLogin {
+    /// The account's name.
+    pub account: String,
+    /// Its password.
+    pub password: String,
+}
+
+/// Starts a login with OpenID Connect.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AuthorizationRequest {
+    /// The SHA-256 of the code verifier, in base64url (RFC 7636).
+    pub code_challenge: String,
+    /// Comes back with the code. For `cli.PORT.RANDOM`, the console passes the code to that port of 127.0.0.1, or shows it if
+    /// the port is 0.
+    pub state: String,
+}
+
+/// Where a login continues.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Authorization {
+    /// The provider's page, to open in a browser.
+    pub url: String,
+}
+
+/// Completes a login with OpenID Connect.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CodeLogin {
+    /// The provider's authorization code.
+    pub code: String,
+    /// The secret whose digest was the code challenge.
+    pub code_verifier: String,
+}
+
+/// The result of a login.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub struct NewSession {
+    /// The bearer token for further requests.
+    pub token: String,
+    /// What it allows.
+    pub session: Session,
+}
+
+/// A logged-in user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Session {
+    /// A person's name at the provider, or an account's name.
+    pub user: String,
+    /// The accounts that the user can use; at least one.
+    pub accounts: Vec<Membership>,
+    /// When the user must log in again, at the latest.
+    pub expires: String,
+}
+
+/// A user's place in an account.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Membership {
+    /// The account's name.
+    pub name: String,
+    /// What the user may do there.
+    pub role: Role,
+}
+
+/// What a user may do in an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Read, and use kubectl with the role `view`.
+    Viewer,
+    /// Everything.
+    Admin,
+}
