@@ -21,6 +21,7 @@ use broker::model::failure::{Failure, FailureKind};
 use broker::model::infrastructure::{PoolState, RouterState};
 use broker::model::parameters::Access;
 use broker::model::record::{Binding, VolumeRequest};
+use broker::model::traffic::Reading;
 use broker::service::Service;
 use clap::ValueEnum as _;
 use config::broker::BrokerConfig;
@@ -109,6 +110,12 @@ impl Driver for Provisioner {
             .flatten()
             .map(|(address, up)| RouterState { address, up })
             .collect()
+    }
+
+    fn traffic(&self) -> Vec<Reading> {
+        let edge = self.registry.as_ref().and_then(|it| Edge::new(it).ok());
+        let answers = edge.map(|it| it.ask_each(async |client| client.traffic().await.ok()));
+        answers.into_iter().flatten().map(report::reading).collect()
     }
 
     fn pool(&self) -> Option<PoolState> {

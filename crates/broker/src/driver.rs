@@ -15,7 +15,8 @@ use crate::model::failure::Failure;
 use crate::model::infrastructure::{PoolState, RouterState};
 use crate::model::parameters::Access;
 use crate::model::record::Drift;
-use crate::model::record::{Host, System, VolumeRequest};
+use crate::model::record::{Domain, Host, System, VolumeRequest};
+use crate::model::traffic::Reading;
 
 pub use cluster_file::is_immutable;
 pub(crate) use cluster_file::{in_file, target};
@@ -36,6 +37,11 @@ pub trait Driver: Send + Sync {
 
     /// Asks each router whether it works.
     fn routers(&self) -> Vec<RouterState> {
+        Vec::new()
+    }
+
+    /// Asks each router for its request counters.
+    fn traffic(&self) -> Vec<Reading> {
         Vec::new()
     }
 
@@ -221,6 +227,9 @@ pub struct Report {
     /// Those of `tenant_problems` that concern custom domains.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domain_problems: Vec<String>,
+    /// Those domains, and the ones that are served.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<Domain>,
     /// Days until the first certificate expires.
     pub certificate_days: Option<i64>,
     /// Dedicated workers whose Node is missing or not Ready. `None` if no API server responds.

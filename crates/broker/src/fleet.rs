@@ -145,17 +145,7 @@ impl Reporter<'_> {
             release: cluster.release.version,
             kubernetes: cluster.release.kubernetes,
             phase: cluster.phase,
-            health: (cluster.phase == Phase::Running).then(|| match health {
-                Some(_)
-                    if !cluster.is_healthy()
-                        || notices::stranded(cluster).next().is_some()
-                        || volumes::at_risk(cluster, &self.at).next().is_some() =>
-                {
-                    Condition::Unhealthy
-                }
-                Some(_) if !health::is_overdue(cluster, &self.at) => Condition::Healthy,
-                _ => Condition::Unchecked,
-            }),
+            health: (cluster.phase == Phase::Running).then(|| condition(cluster, &self.at)),
             hosts: cluster.slots.iter().filter(|it| it.host.is_some()).count(),
             activity: activity(cluster, is_claimed),
             problems: self.problems(cluster, is_claimed),
@@ -195,6 +185,21 @@ impl Reporter<'_> {
             at: seconds(self.at.now.max(at)),
         };
         chores.into_iter().map(due).collect()
+    }
+}
+
+/// The health of a running cluster.
+pub(crate) fn condition(cluster: &Cluster, at: &Situation<'_>) -> Condition {
+    match cluster.health {
+        Some(_)
+            if !cluster.is_healthy()
+                || notices::stranded(cluster).next().is_some()
+                || volumes::at_risk(cluster, at).next().is_some() =>
+        {
+            Condition::Unhealthy
+        }
+        Some(_) if !health::is_overdue(cluster, at) => Condition::Healthy,
+        _ => Condition::Unchecked,
     }
 }
 

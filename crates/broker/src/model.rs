@@ -15,3 +15,4 @@ pub mod parameters;
 pub mod record;
 
 pub(crate) mod situation;
+pub mod traffic;

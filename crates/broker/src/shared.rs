@@ -1,7 +1,7 @@
 //! What the API, the worker threads and the operator's endpoints share.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use config::broker::{BrokerConfig, PlansFile};
 use store::Store;
@@ -10,6 +10,7 @@ use crate::decisions::rollout;
 use crate::driver::{self, Driver, Target};
 use crate::model::record::{Cluster, Settings, Stage, Subject};
 use crate::model::situation::Policy;
+use crate::model::traffic::History;
 use crate::storage::database::Transaction;
 use crate::storage::key::Key;
 use crate::storage::view::View;
@@ -28,6 +29,7 @@ pub(crate) struct Broker {
     pub(crate) tasks: Counters<(&'static str, &'static str)>,
     /// API responses, by status code.
     pub(crate) responses: Counters<u16>,
+    traffic: Mutex<History>,
 }
 
 impl Broker {
@@ -60,6 +62,7 @@ impl Broker {
             runtime: tokio::runtime::Handle::current(),
             tasks: Counters::default(),
             responses: Counters::default(),
+            traffic: Mutex::default(),
         }
     }
 
@@ -82,6 +85,10 @@ impl Broker {
         view.with_clusters(|all| {
             rollout::settings_for_new(last.as_ref(), &view.policy.settings, all)
         })
+    }
+
+    pub(crate) fn traffic(&self) -> MutexGuard<'_, History> {
+        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn transaction(&self) -> Transaction<'_> {

@@ -1,12 +1,14 @@
-//! A cluster's status, as the broker reads it. Pure.
+//! A cluster's status and a router's traffic, as the broker reads them. Pure.
 
 use std::collections::BTreeMap;
 
 use broker::driver::{Report, Target};
 use broker::model::clock::Millis;
-use broker::model::record::Drift;
+use broker::model::record::{Domain, Drift};
+use broker::model::traffic::{Counts, Reading};
 use config::cluster::ClusterSpec;
 use config::roles::Role;
+use registry_client::traffic::{TenantTraffic, Traffic};
 
 use crate::model::problem::{Code, Owner};
 use crate::operations::{Preview, Status};
@@ -60,6 +62,15 @@ pub(super) fn of<'a>(
         codes: problems.iter().map(|(code, _)| code.name()).collect(),
         problems: problems.into_iter().map(|(_, line)| line).collect(),
         domain_problems: of_domains.map(ToString::to_string).collect(),
+        domains: status
+            .domains
+            .iter()
+            .map(|it| Domain {
+                name: it.name.clone(),
+                problem: it.problem.clone(),
+                missing_records: it.missing_records.clone(),
+            })
+            .collect(),
         tenant_problems: status.tenant_problems.clone(),
         certificate_days: status.certificate_days(),
         workers_down: cluster.nodes.is_some().then(|| down(Role::Worker)),
@@ -86,6 +97,24 @@ pub(super) fn of<'a>(
         components: status.components.clone(),
         is_blocked: !blockers.is_empty(),
         drift: status.pending.as_ref().map_or(Drift::None, drift),
+    }
+}
+
+/// A cluster is a tenant of the routers.
+pub(super) fn reading((router, traffic): (String, Option<Traffic>)) -> Reading {
+    let counts = |it: TenantTraffic| {
+        let counts = Counts {
+            requests: it.requests,
+            client_errors: it.client_errors,
+            server_errors: it.server_errors,
+            latency_microseconds: it.latency_microseconds,
+            latency_buckets: it.latency_buckets.try_into().unwrap_or_default(),
+        };
+        (it.tenant, counts)
+    };
+    Reading {
+        router,
+        clusters: traffic.map(|it| it.tenants.into_iter().map(counts).collect()),
     }
 }
 

@@ -12,7 +12,8 @@ use crate::driver::{NodeFacts, Report};
 use crate::model::bounds::{MAX_ITEMS, bounded, cut};
 use crate::model::clock::{Millis, after, rfc3339_seconds};
 use crate::model::record::{
-    Chore, Cluster, Consent, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings, Stage,
+    Chore, Cluster, Consent, Domain, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings,
+    Stage,
 };
 use crate::model::situation::Situation;
 
@@ -34,6 +35,10 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         tenant_problems: bounded(&report.tenant_problems),
         codes: report.codes.iter().take(MAX_ITEMS).cloned().collect(),
         domain_problems: bounded(&report.domain_problems),
+        domains: Vec::from_iter(report.domains.iter().map(|it| Domain {
+            problem: it.problem.as_deref().map(cut),
+            ..it.clone()
+        })),
         volume_notices: match report.claims {
             Some(_) => bounded(&report.volume_notices),
             None => before.volume_notices,

@@ -4,6 +4,7 @@ mod binding;
 mod cluster;
 mod component;
 mod controls;
+mod domain;
 mod host;
 mod operation;
 mod rollout;
@@ -17,6 +18,7 @@ pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Loss, Phase, S
 pub use component::Component;
 pub use controls::Controls;
 pub(crate) use controls::LONGEST_GAP;
+pub use domain::Domain;
 pub use host::Host;
 pub use operation::{Operation, OperationKind, OperationState};
 pub use rollout::{Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState};

@@ -18,6 +18,7 @@ const TICK: Duration = Duration::from_millis(250);
 const HEARTBEAT_MILLIS: Millis = 5000;
 
 const SURVEY_EVERY: Duration = Duration::from_secs(30);
+const TRAFFIC_EVERY: Duration = Duration::from_secs(10);
 
 /// Starts the threads of all lanes. They exit when the view is stopped.
 pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
@@ -33,10 +34,12 @@ pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
                 }
             })
     };
-    let own = Arc::clone(broker);
-    thread::Builder::new()
-        .name("survey".to_owned())
-        .spawn(move || survey(&own))?;
+    for (name, run) in [("survey", survey as fn(&Broker)), ("traffic", read_traffic)] {
+        let own = Arc::clone(broker);
+        thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(move || run(&own))?;
+    }
     Lane::ALL.into_iter().flat_map(threads).map(spawn).collect()
 }
 
@@ -47,6 +50,14 @@ fn survey(broker: &Broker) {
             .view
             .with_infrastructure(|it| (it.routers, it.pool) = found);
         thread::sleep(SURVEY_EVERY);
+    }
+}
+
+fn read_traffic(broker: &Broker) {
+    while !broker.view.is_stopping() {
+        let readings = broker.driver.traffic();
+        broker.traffic().record(readings, clock::now());
+        thread::sleep(TRAFFIC_EVERY);
     }
 }
 

@@ -10,16 +10,30 @@ use crate::model::state::domains::Domain;
 
 /// Adds the problems of those whose ownership is proven.
 pub(crate) fn checked(site: &Site<'_>, view: &View<'_>, domains: &[Domain]) -> Vec<Domain> {
-    site::all(domains, |domain| Domain {
-        problem: domain
-            .problem
-            .clone()
-            .or_else(|| check(site, view, domain).err().map(|it| it.to_string())),
-        ..domain.clone()
+    site::all(domains, |domain| {
+        let [own, routers] = [&domain.name, &domain.cname].map(|it| {
+            dns::records(&site.spec.dns.public_resolvers, it, RecordType::A).unwrap_or_default()
+        });
+        let mut domain = domain.clone();
+        if domain.problem.is_none() {
+            let checked = check(site, view, &domain, &own, &routers);
+            domain.problem = checked.err().map(|it| it.to_string());
+        }
+        if domain.problem.is_some() && !own.iter().any(|it| routers.contains(it)) {
+            domain.missing_records.push(domain.cname_record());
+        }
+        domain
     })
 }
 
-fn check(site: &Site<'_>, view: &View<'_>, Domain { name, cname, .. }: &Domain) -> Result<()> {
+/// `own` and `routers` are the addresses of the domain and of its CNAME's target.
+fn check(
+    site: &Site<'_>,
+    view: &View<'_>,
+    Domain { name, cname, .. }: &Domain,
+    own: &[String],
+    routers: &[String],
+) -> Result<()> {
     let (edge, held) = site
         .edge
         .as_ref()
@@ -33,9 +47,6 @@ fn check(site: &Site<'_>, view: &View<'_>, Domain { name, cname, .. }: &Domain) 
         held.instances.iter().any(|it| it.hosts.contains(name)),
         "no worker announces its route yet"
     );
-    let [own, routers] = [name, cname].map(|it| {
-        dns::records(&site.spec.dns.public_resolvers, it, RecordType::A).unwrap_or_default()
-    });
     let coverage = edge.ask(async |client| client.coverage(name).await)?;
     let is_certified =
         site.spec.edge.apps.passthrough || coverage.has_certificate && coverage.error.is_none();

@@ -7,6 +7,7 @@ use agent::facts::{Facts, FileFact};
 use agent::{layout, sha256};
 use config::cluster::ClusterSpec;
 use serde::Serialize;
+use tenant_api::DnsRecord;
 
 use crate::model::pki::rotation::first_service_account_key;
 
@@ -23,6 +24,8 @@ pub(crate) struct Domain {
     pub cname: String,
     /// Why it is not ready.
     pub problem: Option<String>,
+    /// The records that keep it from being ready.
+    pub missing_records: Vec<DnsRecord>,
 }
 
 /// Who has leased a name.
@@ -88,6 +91,22 @@ impl Domain {
         ))
     }
 
+    pub(crate) fn txt_record(&self) -> DnsRecord {
+        DnsRecord {
+            name: self.txt_name.clone(),
+            kind: "TXT".to_owned(),
+            value: self.txt_value.clone(),
+        }
+    }
+
+    pub(crate) fn cname_record(&self) -> DnsRecord {
+        DnsRecord {
+            name: self.name.clone(),
+            kind: "CNAME".to_owned(),
+            value: self.cname.clone(),
+        }
+    }
+
     pub(crate) fn message(&self) -> Option<String> {
         Some(format!(
             "{} is not ready: {}",
@@ -110,6 +129,7 @@ mod tests {
             txt_value: ours.to_owned(),
             cname: String::new(),
             problem: None,
+            missing_records: Vec::new(),
         };
         let found = |values: &[&str]| Ok(values.iter().map(ToString::to_string).collect());
         for (records, expected) in [

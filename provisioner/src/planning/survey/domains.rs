@@ -30,6 +30,7 @@ pub(super) fn check(
             txt_value: proof.clone(),
             cname: api_name(spec),
             problem: None,
+            missing_records: Vec::new(),
         };
         let records = dns::records(
             &spec.dns.public_resolvers,
@@ -46,6 +47,9 @@ pub(super) fn check(
                 Holder::Nobody
             },
         );
+        if domain.problem.is_some() {
+            domain.missing_records.push(domain.txt_record());
+        }
         (domain, records, is_leased)
     });
     let new = Vec::from_iter(

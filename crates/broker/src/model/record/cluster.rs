@@ -172,6 +172,9 @@ pub struct Health {
     /// Those of `tenant_problems` that concern custom domains.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domain_problems: Vec<String>,
+    /// Those domains, and the ones that are served.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<super::Domain>,
     /// Some of each node's bound claims. For reports only: the gate needs fresh facts.
     pub claims: BTreeMap<String, Vec<String>>,
     /// Those that would be lost with a node, for the nodes where that is not all of them.
