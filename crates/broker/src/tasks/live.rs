@@ -206,7 +206,11 @@ impl Backend for Claim<'_> {
         self.broker.driver.purge(&target)?;
         backups::remove_directory(&directory).map_err(|it| file_failure(&directory, &it))?;
         self.write(async |transaction| {
-            transaction.delete(keys::instance(&cluster.account, &cluster.instance_id));
+            // A new cluster may have taken its ID meanwhile.
+            let current: Option<Cluster> = transaction.get(&keys::cluster(&cluster.name)).await?;
+            if let Some(it) = current {
+                transaction.delete(keys::instance(&it.account, &it.instance_id));
+            }
             transaction.delete(keys::cluster(&cluster.name));
             Ok(Some(()))
         })
