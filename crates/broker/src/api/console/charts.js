@@ -1,0 +1,83 @@
+// Line charts of a cluster's traffic.
+
+import { h } from "./dom.js";
+import { number } from "./text.js";
+
+/**
+ * @typedef {import("./types").Traffic} Traffic
+ * @typedef {{name: string, tone: string, value: (point: import("./types").Point) => number | null}} Line
+ */
+
+const SVG = "http://www.w3.org/2000/svg";
+
+/** @param {number} rate */
+const perSecond = (rate) => `${number(rate)}/s`;
+/** @param {number} seconds */
+const duration = (seconds) => (seconds < 1 ? `${number(seconds * 1000)} ms` : `${number(seconds)} s`);
+
+/**
+ * A period without a value breaks the line. One that stands alone is a dot.
+ * @param {Traffic} traffic
+ * @param {Line} line
+ * @param {number} top
+ */
+function pathOf({ points, range_seconds, step_seconds }, line, top) {
+  let [path, lastAge] = ["", Infinity];
+  for (const point of points) {
+    const value = line.value(point);
+    if (value === null) continue;
+    const place = `${100 - (100 * point.age_seconds) / range_seconds} ${100 - (100 * value) / (top || 1)}`;
+    path += lastAge - point.age_seconds < 1.5 * step_seconds ? `L${place}` : `M${place}h0`;
+    lastAge = point.age_seconds;
+  }
+  return path;
+}
+
+/**
+ * @param {Traffic} traffic
+ * @param {string} title
+ * @param {(value: number) => string} format
+ * @param {Line[]} lines
+ */
+function chart(traffic, title, format, lines) {
+  const top = Math.max(0, ...lines.flatMap((line) => traffic.points.map((it) => line.value(it) ?? 0)));
+  const svg = document.createElementNS(SVG, "svg");
+  const label = `${title} over time; the highest value is ${format(top)}`;
+  for (const [name, value] of Object.entries({ viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": label })) {
+    svg.setAttribute(name, value);
+  }
+  const legend = lines.map((line) => {
+    const path = svg.appendChild(document.createElementNS(SVG, "path"));
+    path.setAttribute("d", pathOf(traffic, line, top));
+    path.setAttribute("class", line.tone);
+    const last = traffic.points.map(line.value).at(-1) ?? null;
+    return h("span", { class: `legend ${line.tone}` }, `${line.name} ${last === null ? "–" : format(last)}`);
+  });
+  const start = traffic.range_seconds > 3600 ? "24 hours ago" : "1 hour ago";
+  return h(
+    "figure",
+    {},
+    h("figcaption", { class: "row spread" }, title, h("span", { class: "row" }, ...legend)),
+    h("p", { class: "note scale" }, format(top)),
+    svg,
+    h("p", { class: "note row spread" }, h("span", {}, start), h("span", {}, "now")),
+  );
+}
+
+/** @param {Traffic} traffic */
+export function charts(traffic) {
+  if (traffic.points.length === 0) return [h("p", { class: "muted" }, "No data from the routers yet.")];
+  const all = [
+    chart(traffic, "Requests", perSecond, [{ name: "all", tone: "", value: (it) => it.requests }]),
+    chart(traffic, "Errors", perSecond, [
+      { name: "4xx", tone: "warn", value: (it) => it.client_errors },
+      { name: "5xx", tone: "bad", value: (it) => it.server_errors },
+    ]),
+    chart(traffic, "Latency", duration, [
+      { name: "mean", tone: "", value: (it) => it.mean_latency },
+      { name: "p95", tone: "warn", value: (it) => it.p95_latency },
+    ]),
+  ];
+  const isPartial = traffic.points.some((it) => it.partial);
+  return [h("div", { class: "charts" }, ...all), isPartial && h("p", { class: "muted" }, "A router did not respond for a while, so some requests are missing.")];
+}

@@ -1,0 +1,130 @@
+// The sections of a cluster's page.
+
+import * as actions from "./actions.js";
+import { badge, button, h, moment, sentence, table } from "./dom.js";
+
+/**
+ * @typedef {import("./types").Cluster} Cluster
+ * @typedef {import("./types").Context} Context
+ * @typedef {import("./dom.js").Child} Child
+ */
+
+/**
+ * @param {string} text
+ * @param {...Child} buttons
+ */
+export function title(text, ...buttons) {
+  return h("div", { class: "row spread" }, h("h2", {}, text), h("div", { class: "row" }, ...buttons));
+}
+
+/**
+ * @param {string[]} columns
+ * @param {Child[][]} rows
+ * @param {string} empty
+ */
+function tableOr(columns, rows, empty) {
+  return rows.length > 0 ? table(columns, rows) : h("p", { class: "muted" }, empty);
+}
+
+/**
+ * A cluster takes one operation at a time.
+ * @param {Context} context
+ */
+function canChange({ account, cluster }) {
+  return account.role === "admin" && cluster.operation.state !== "in progress";
+}
+
+/** @param {Cluster} cluster */
+export function progress({ operation, restorable_until, state }) {
+  if (operation.state === "in progress") return h("p", { class: "alert busy" }, `${sentence(operation.description)}…`);
+  if (operation.state === "failed") {
+    return h("p", { class: "alert" }, operation.description, state === "failed" && ". Delete the cluster, and create it again.");
+  }
+  return restorable_until !== null && h("p", { class: "alert warn" }, `This cluster is deleted. You can undelete it until ${moment(restorable_until)}.`);
+}
+
+/** @param {Cluster} cluster */
+export function notices(cluster) {
+  if (cluster.notices.length === 0) return [];
+  return [title("Notices"), h("ul", {}, ...cluster.notices.map((it) => h("li", {}, sentence(it))))];
+}
+
+/** @param {Cluster} cluster */
+export function overview(cluster) {
+  /** @type {(name: string, value: Child, width?: string) => HTMLElement} */
+  const fact = (name, value, width = "") => h("div", { class: width }, h("dt", {}, name), h("dd", {}, value));
+  return [
+    fact("Plan", cluster.plan),
+    fact("Kubernetes", cluster.upgrade === null ? cluster.kubernetes : `${cluster.kubernetes} (${cluster.upgrade} is available)`),
+    fact("Workers", `${cluster.workers} × ${cluster.size}`),
+    fact("Last health check", cluster.checked === null ? "None" : moment(cluster.checked)),
+    fact("API", h("code", {}, cluster.api), "wide"),
+    fact("Applications", h("code", {}, cluster.apps), "wide"),
+  ];
+}
+
+/** @param {Cluster} cluster */
+export function nodes(cluster) {
+  if (cluster.nodes.length === 0) return [];
+  return [title("Nodes"), table(["Name", "Role", "State"], cluster.nodes.map((it) => [it.name, it.role, badge(it.state)]))];
+}
+
+/** @param {Context} context */
+export function domains(context) {
+  /** @param {import("./types").Domain} domain */
+  const todo = ({ problem, missing_records }) => {
+    if (missing_records.length === 0) return problem && sentence(problem);
+    const records = missing_records.map((it) => h("pre", {}, `${it.name} ${it.type} ${it.value}`));
+    return h("div", { class: "stack" }, "Create at your DNS provider:", ...records);
+  };
+  const rows = context.cluster.domains.map((it) => [
+    it.name,
+    badge(it.problem === null ? "ready" : "pending"),
+    todo(it),
+    h("div", { class: "row" }, canChange(context) && button("Remove", () => actions.removeDomain(context, it.name), { of: it.name })),
+  ]);
+  return [
+    title("Domains", canChange(context) && button("Add domain", () => actions.addDomain(context))),
+    tableOr(["Name", "State", "To do", "Actions"], rows, "No domains. Add one to serve applications under your own host name."),
+  ];
+}
+
+/**
+ * @param {Context} context
+ * @param {import("./types").Volume[]} list
+ */
+export function volumes(context, list) {
+  const rows = list.map((it) => {
+    const [newest] = it.restore_points;
+    const restore = newest && canChange(context) && button("Restore", () => actions.restore(context, it), { of: it.claim });
+    return [it.claim, it.node ?? "None", newest ? `${it.restore_points.length}, the newest from ${moment(newest.time)}` : "None", h("div", { class: "row" }, restore)];
+  });
+  return [
+    title("Volumes", list.length > 0 && canChange(context) && button("Back up now", () => actions.backUp(context))),
+    tableOr(["Claim", "Node", "Restore points", "Actions"], rows, "No volumes. A PersistentVolumeClaim gets one."),
+  ];
+}
+
+/**
+ * @param {Context} context
+ * @param {import("./types").Credential[]} list
+ */
+export function credentials(context, list) {
+  const isAdmin = context.account.role === "admin";
+  const rows = list.map((it) => {
+    const get = isAdmin && it.state === "valid" && button("Download", () => actions.downloadCredential(context, it.name), { of: it.name });
+    const revoke = isAdmin && button("Revoke", () => actions.revoke(context, it.name), { of: it.name });
+    const role = it.namespace === null ? it.role : `${it.role} in ${it.namespace}`;
+    return [it.name, badge(it.state), role, it.expires && moment(it.expires), it.created_by, h("div", { class: "row" }, get, revoke)];
+  });
+  return [
+    title("Credentials", isAdmin && button("Create credential", () => actions.createCredential(context))),
+    tableOr(["Name", "State", "Role", "Expires", "Created by", "Actions"], rows, "No credentials. A credential is a kubeconfig with a fixed lifetime, for CI and other automation."),
+  ];
+}
+
+/** @param {Cluster} cluster */
+export function history(cluster) {
+  const rows = [cluster.operation, ...cluster.history].map((it) => [moment(it.started), badge(it.state), sentence(it.description)]);
+  return [title("Recent operations"), table(["Started", "State", "Description"], rows)];
+}

@@ -1,0 +1,68 @@
+// The responses of the tenant API that the console reads; see /v1/openapi.json.
+
+export interface Membership { name: string; role: "admin" | "viewer" }
+export interface Session { user: string; accounts: Membership[] }
+
+export interface Schema {
+  type?: string | string[];
+  description?: string;
+  enum?: string[];
+  default?: unknown;
+  minimum?: number;
+  maximum?: number;
+  properties?: Record<string, Schema>;
+}
+export type Parameters = Record<string, unknown>;
+export interface Plan { name: string; description: string; create_schema: Schema; update_schema: Schema }
+export interface Plans { kubernetes: string; plans: Plan[] }
+
+export interface Operation { state: "in progress" | "succeeded" | "failed"; description: string; started: string }
+export interface Summary {
+  name: string;
+  id: string;
+  plan: string;
+  state: "creating" | "updating" | "healthy" | "unhealthy" | "unchecked" | "failed" | "deleting" | "deleted";
+  kubernetes: string;
+  upgrade: string | null;
+  workers: number;
+  size: string;
+  operation: Operation;
+  notices: string[];
+  restorable_until: string | null;
+}
+export interface Usage { clusters: number; hosts: number }
+export interface Clusters { clusters: Summary[]; quota: Usage; used: Usage }
+
+export interface Domain { name: string; problem: string | null; missing_records: { name: string; type: string; value: string }[] }
+export interface Cluster extends Summary {
+  api: string;
+  apps: string;
+  parameters: Parameters;
+  checked: string | null;
+  nodes: { name: string; role: string; state: string }[];
+  domains: Domain[];
+  backups: string[];
+  history: Operation[];
+  undelete_seconds: number;
+}
+
+export interface Volume { claim: string; node: string | null; restore_points: { time: string; bytes: number }[] }
+export interface Credential { name: string; role: string; namespace: string | null; state: string; created_by: string | null; expires: string | null }
+export interface Token { server: string; certificate_authority_data: string | null }
+
+export interface Point {
+  age_seconds: number;
+  requests: number;
+  client_errors: number;
+  server_errors: number;
+  mean_latency: number | null;
+  p95_latency: number | null;
+  partial: boolean;
+}
+export interface Traffic { range_seconds: number; step_seconds: number; points: Point[] }
+
+/** A page. `refresh` loads its data; it is called again every few seconds until another page is shown. */
+export interface Page { title: string; content: Node[]; refresh?: () => Promise<void> }
+
+/** A cluster, as its page and its dialogs see it. */
+export interface Context { account: Membership; path: string; cluster: Cluster; refresh: () => void }
