@@ -9,9 +9,16 @@ plans: plans.yaml
 accounts:
   - name: cloud-foundry   # a platform: each of its organizations is a tenant
     password_file: secrets/cloud-foundry
-  - name: acme            # a tenant that orders with curl
+  - name: acme            # a tenant that uses gatehouse and the console
     password_file: secrets/acme
     tenant: acme
+    # admins: [acme-platform]       # groups at the provider below
+    # viewers: [acme-developers]
+
+# oidc:                   # people log in as themselves
+#   issuer: https://login.example.org/realms/staff
+#   client_id: gatehouse
+#   client_secret_file: secrets/oidc
 
 quota: {clusters: 5, hosts: 20}
 tenants:

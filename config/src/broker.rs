@@ -1,6 +1,7 @@
 //! `broker.yaml`: the settings of `provisioner serve`.
 
 mod fields;
+pub(crate) mod login;
 mod plans;
 mod template;
 mod window;
@@ -8,6 +9,7 @@ mod window;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use login::OidcLogin;
 pub use plans::{PlansFile, Release, Service, ServicePlan};
 pub use template::{Template, parse_settings};
 pub use window::Window;

@@ -10,6 +10,7 @@ use serde_json::json;
 pub use self::backups::OffsiteBackups;
 use self::section::SectionKind;
 pub use self::section::{FILES, Section, Upload};
+use crate::broker::login::groups;
 use crate::broker::{BrokerConfig, PlansFile, Program};
 use crate::cluster::{ClusterSpec, Firewall, Host, Maintenance, ReadHost, SshDefaults};
 use crate::error::{ConfigErrors, InvalidValue};
@@ -59,8 +60,12 @@ declare_mapping! {
         pub name: String = required(label()),
         /// The tenant of all orders from this account. Set it for an account that a tenant uses directly.
         pub tenant: Option<String> = optional(label()),
-        /// Reject its password. Its clusters and bindings keep working.
+        /// Reject its password. Its clusters, bindings and groups keep working.
         pub locked: bool = defaulted(Boolean, json!(false)),
+        /// Groups at the `broker.oidc` provider whose members can do everything with this account's clusters.
+        pub admins: Vec<String> = defaulted(groups(), json!([])),
+        /// Groups whose members can see its clusters, and use kubectl with the role `view`.
+        pub viewers: Vec<String> = defaulted(groups(), json!([])),
     }
 }
 
@@ -202,6 +207,16 @@ impl Mapping for PlatformSpec {
         }
         if let Some(accounts) = &accounts {
             refuse_twice(f, accounts, "this account", |it| it.name.clone());
+            let lacks_provider = broker.as_ref().is_some_and(|it| it.value.oidc.is_none());
+            for account in accounts {
+                let Account {
+                    admins, viewers, ..
+                } = &account.value;
+                if lacks_provider && !(admins.is_empty() && viewers.is_empty()) {
+                    let reason = InvalidValue::new("has groups, but there is no provider");
+                    f.refuse_item(account, reason.help("set `broker.oidc`"));
+                }
+            }
         }
         if let (Some(pool), Some(provider)) = (&pool, &provider)
             && pool.is_some() == provider.is_some()

@@ -56,13 +56,27 @@ fn a_mistake_in_the_plans_is_reported_at_its_line() {
 fn a_mistake_in_the_settings_or_the_pool_is_reported_at_its_line() {
     assert_rejected(BrokerConfig::parse, BROKER, &[
         ("127.0.0.1:9445", "0.0.0.0:9445", "admin", "not a loopback address"),
-        ("name: acme ", "name: cloud-foundry ", "curl", "listed twice"),
+        ("name: acme ", "name: cloud-foundry ", "console", "listed twice"),
+        ("# admins:", "admins:", "name: acme", "there is no provider"),
+        ("    password_file: secrets/acme\n", "", "name: acme", "no way to log in"),
+        ("# oidc:", "oidc: {issuer: 'http://login.example.org', client_id: a} #", "oidc", "not the URL of an issuer"),
         ("Sat,Sun", "weekends", "window", "not a maintenance window"),
     ]);
     assert_rejected(PoolFile::parse, POOL, &[
         ("10.0.7.12", "10.0.7.11", "rack1-02", "listed twice"),
         ("size: large", "host_key: SHA256:abc", "rack1-03", "not a public SSH key"),
     ]);
+}
+
+#[test]
+fn a_platforms_groups_need_a_provider() {
+    let case = (
+        "tenant: acme",
+        "tenant: acme, viewers: [staff]",
+        "staff",
+        "there is no provider",
+    );
+    assert_rejected(PlatformSpec::parse, PLATFORM, &[case]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
+use super::login::{OidcLogin, groups};
 use super::{Backups, Program, Window};
 use crate::document::Node;
 use crate::error::InvalidValue;
@@ -30,7 +31,7 @@ declare_mapping! {
     /// Everything in `broker.yaml`.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct BrokerConfig {
-        /// Listen address for the Open Service Broker API, which is served over TLS.
+        /// Listen address for the APIs and the console, which are served over TLS.
         pub listen: SocketAddr = defaulted(socket_address(), json!("0.0.0.0:8445")),
         /// PEM file of the API's certificate chain. It is reloaded when it changes.
         pub certificate: PathBuf = required(FilePath),
@@ -51,6 +52,8 @@ declare_mapping! {
         pub plans: PathBuf = defaulted(FilePath, json!("plans.yaml")),
         /// The users of the API. An account sees only the clusters that it ordered.
         pub accounts: Vec<Account> = required(list(placed(mapping::<Account>())).of_length(1..=10_000)) => values(accounts?),
+        /// The OpenID Connect provider at which people log in to the console and to `gatehouse`. Default: only accounts' passwords.
+        pub oidc: Option<OidcLogin> = optional(mapping::<OidcLogin>()),
         /// The quota of each tenant that is not listed under `tenants`.
         pub quota: Quota = defaulted(mapping::<Quota>(), json!({"clusters": 5, "hosts": 20})),
         /// Quotas by tenant: an account's `tenant`, or an organization's GUID.
@@ -72,6 +75,11 @@ declare_mapping! {
     check(f) {
         if let Some(accounts) = &accounts {
             refuse_twice(f, accounts, "this account", |it| it.name.clone());
+            for account in accounts {
+                if let Err(reason) = account.value.check_login(!matches!(oidc, Some(None))) {
+                    f.refuse_item(account, reason);
+                }
+            }
         }
         if let Some(Some(admin)) = &admin {
             refuse_public(f, admin);
@@ -99,6 +107,21 @@ fn refuse_public(f: &mut Fields<'_>, admin: &Placed<std::net::SocketAddr>) {
 }
 
 impl Account {
+    fn check_login(&self, has_provider: bool) -> Result<(), InvalidValue> {
+        let has_groups = !self.admins.is_empty() || !self.viewers.is_empty();
+        if has_groups && !has_provider {
+            return Err(
+                InvalidValue::new("has groups, but there is no provider").help("set `oidc`")
+            );
+        }
+        if !has_groups && self.password_file.is_none() {
+            return Err(
+                InvalidValue::new("has no way to log in").help("set `password_file`, or `admins`")
+            );
+        }
+        Ok(())
+    }
+
     /// Checks the name of a tenant.
     ///
     /// # Errors
@@ -119,12 +142,16 @@ declare_mapping! {
     pub struct Account {
         /// The user name for basic authentication.
         pub name: String = required(label()),
-        /// File with the password, at least 16 characters. Only its owner may be able to read it.
-        pub password_file: PathBuf = required(FilePath),
+        /// File with the password, at least 16 characters. Only its owner may be able to read it. Required without `admins` or `viewers`.
+        pub password_file: Option<PathBuf> = optional(FilePath),
         /// The tenant of all orders from this account. Set it for an account that a tenant uses directly. Default: each order's
         /// `organization_guid`, as a platform sends it.
         pub tenant: Option<String> =
             optional(text("a tenant", Some(TENANT_PATTERN), |it| { Self::check_tenant(it).map(|()| it.to_owned()) })),
+        /// Groups at the `oidc` provider whose members can do everything with this account's clusters.
+        pub admins: Vec<String> = defaulted(groups(), json!([])),
+        /// Groups whose members can see its clusters, and use kubectl with the role `view`.
+        pub viewers: Vec<String> = defaulted(groups(), json!([])),
     }
 }
 

@@ -1,14 +1,18 @@
-//! The Open Service Broker API, version 2.17.
+//! What the broker serves over HTTPS: the Open Service Broker API, version 2.17, under `/v2`; the [`tenant`] API under `/v1`;
+//! and the [`console`].
 
 pub(crate) mod accounts;
 mod audit_log;
 mod audited;
 mod bindings;
 mod catalog;
+mod console;
 mod instances;
 pub(crate) mod listener;
+pub(crate) mod login;
 mod request;
 mod response;
+pub(crate) mod tenant;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +21,15 @@ use ::listener::Place;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
+use daemon::status_page::with_security_headers;
 
 use self::accounts::Accounts;
 use self::audit_log::{Entry, Failures};
+use self::login::Logins;
 use self::response::error;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
@@ -34,7 +40,40 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSION: &str = "x-broker-api-version";
 const REQUEST_IDENTITY: &str = "x-broker-api-request-identity";
 
-pub(crate) fn routes(broker: &Arc<Broker>, auditor: &Arc<Auditor>, accounts: Accounts) -> Router {
+pub(crate) fn routes(broker: &Arc<Broker>, auditor: &Arc<Auditor>, logins: Logins) -> Router {
+    let (accounts, failures) = (Arc::clone(&logins.accounts), Arc::default());
+    tenant::routes(broker, auditor, logins, Arc::clone(&failures))
+        .merge(console::routes())
+        .layer(from_fn(for_browsers))
+        .fallback_service(service_broker(broker, auditor, accounts, failures))
+}
+
+/// Tenants' applications share the broker's parent domain, so browsers treat them as the same site unless told otherwise.
+async fn for_browsers(request: Request, next: Next) -> Response {
+    let place = request.extensions().get::<Arc<Place>>().cloned();
+    let mut response = with_security_headers(next.run(request).await);
+    let headers = response.headers_mut();
+    for (name, value) in [
+        ("cache-control", "no-store"),
+        ("cross-origin-opener-policy", "same-origin"),
+        ("cross-origin-resource-policy", "same-origin"),
+        ("origin-agent-cluster", "?1"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    // The listener would close the connection soon, perhaps while a router reuses it.
+    if place.is_some_and(|it| it.is_strangers()) {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+fn service_broker(
+    broker: &Arc<Broker>,
+    auditor: &Arc<Auditor>,
+    accounts: Arc<Accounts>,
+    failures: Arc<Failures>,
+) -> Router {
     let instance = "/v2/service_instances/{instance}";
     let binding = format!("{instance}/service_bindings/{{binding}}");
     let catalog = async |State(broker): State<Arc<Broker>>| Json(catalog::catalog(&broker.plans));
@@ -78,7 +117,7 @@ pub(crate) fn routes(broker: &Arc<Broker>, auditor: &Arc<Auditor>, accounts: Acc
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(from_fn_with_state(
-            (Arc::clone(broker), Arc::new(accounts), Arc::default()),
+            (Arc::clone(broker), accounts, failures),
             every_request,
         ))
         .with_state(Arc::clone(broker))
@@ -154,6 +193,6 @@ async fn admit(
             "the request timed out: repeat it",
         )
     });
-    entry.served(&account.name, response.status());
+    entry.served(&format!("account {}", account.name), response.status());
     response
 }

@@ -11,6 +11,7 @@ pub(crate) mod gate;
 pub(crate) mod limits;
 pub(crate) mod orders;
 pub(crate) mod rollout;
+pub(crate) mod user_tokens;
 
 pub mod commands;
 pub(crate) mod slots;

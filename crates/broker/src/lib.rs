@@ -44,3 +44,5 @@ pub mod simulation;
 
 #[cfg(test)]
 mod fixtures;
+
+pub use self::api::tenant::document as tenant_api_document;

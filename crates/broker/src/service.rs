@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::admin::Admin;
-use crate::api::accounts::Accounts;
+use crate::api::login::Logins;
 use crate::api::{self, listener};
 use crate::decisions::orders::{self, Order};
 use crate::decisions::slots;
@@ -36,7 +36,7 @@ pub struct Service {
     pub plans: PlansFile,
     /// `backups.key`.
     pub key: Key,
-    accounts: Accounts,
+    logins: Logins,
     tls: Arc<ServerConfig>,
 }
 
@@ -64,7 +64,7 @@ impl Service {
             plans: files::parse(&config.plans, PlansFile::parse)
                 .map_err(|errors| anyhow!(errors.report()))?,
             key: Key::load(&config.backups.key)?,
-            accounts: Accounts::load(&config.accounts)?,
+            logins: Logins::load(&config)?,
             tls: listener::load_tls(&config)?,
             config,
         })
@@ -171,7 +171,7 @@ impl Service {
             never = upkeep::keep(&broker, &auditor) => match never {},
             never = workers::tick(&broker) => match never {},
             never = admin.serve(&broker) => match never {},
-            never = listener::serve(api, self.tls, &config, api::routes(&broker, &auditor, self.accounts)) => match never {},
+            never = listener::serve(api, self.tls, &config, api::routes(&broker, &auditor, self.logins)) => match never {},
         }
         if let Some(lease) = broker.view.lease() {
             // Otherwise it expires.

@@ -35,7 +35,7 @@ pub fn asset(own: &[Asset], path: &str) -> Option<Response> {
 
 /// Adds the headers that every response of a status page needs.
 #[must_use]
-pub fn with_security_headers(mut response: Response) -> Response {
+pub fn with_security_headers<B>(mut response: http::Response<B>) -> http::Response<B> {
     for (name, value) in [
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),

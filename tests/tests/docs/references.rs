@@ -32,3 +32,9 @@ fn the_registrys_api_is_described_as_it_is_served() {
     let served = serde_json::to_string_pretty(&registry::api::document()).unwrap() + "\n";
     assert_file_is("docs/openapi.json", &served);
 }
+
+#[test]
+fn the_tenant_api_is_described_as_it_is_served() {
+    let served = serde_json::to_string_pretty(&broker::tenant_api_document()).unwrap() + "\n";
+    assert_file_is("docs/tenant-openapi.json", &served);
+}

@@ -1,6 +1,7 @@
-//! HTTP basic authentication of the API's users.
+//! The API's accounts, and their passwords.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
@@ -16,27 +17,14 @@ const MIN_PASSWORD_CHARS: usize = 16;
 const MAX_PASSWORD_FILE: u64 = 4096;
 
 /// The accounts by name, with the digests of their passwords.
-pub(crate) struct Accounts(HashMap<String, (Arc<Account>, Digest)>);
+pub(crate) struct Accounts(BTreeMap<String, (Arc<Account>, Option<Digest>)>);
 
 impl Accounts {
     pub(crate) fn load(accounts: &[Account]) -> Result<Self> {
-        let mut loaded = HashMap::new();
+        let mut loaded = BTreeMap::new();
         for account in accounts {
-            let file = &account.password_file;
-            let bytes = daemon::files::read_owners(file, MAX_PASSWORD_FILE);
-            let bytes = Zeroizing::new(bytes.map_err(|problem| problem.of(file))?);
-            let text = config::document::text_of(&bytes, file)?;
-            let password = text.trim_start_matches('\u{feff}').trim();
-            ensure!(
-                password.chars().count() >= MIN_PASSWORD_CHARS && !password.contains('\n'),
-                "{}: the password must be one line of at least {MIN_PASSWORD_CHARS} characters: \
-                 generate one with `openssl rand -hex 24`",
-                file.display()
-            );
-            let entry = (
-                Arc::new(account.clone()),
-                digest(&SHA256, password.as_bytes()),
-            );
+            let password = account.password_file.as_deref().map(read_password);
+            let entry = (Arc::new(account.clone()), password.transpose()?);
             loaded.insert(account.name.clone(), entry);
         }
         Ok(Self(loaded))
@@ -44,19 +32,54 @@ impl Accounts {
 
     /// The account that an `Authorization` header proves. The error has the account that it names, if there is one.
     pub(crate) fn authenticate(&self, header: &str) -> Result<Arc<Account>, Option<&str>> {
-        let (name, given) = credentials(header).ok_or(None)?;
-        let (account, expected) = self.0.get(&name).ok_or(None)?;
-        verify_slices_are_equal(given.as_ref(), expected.as_ref())
-            .map_err(|_| Some(&*account.name))?;
-        Ok(Arc::clone(account))
+        let decoded = basic_credentials(header).ok_or(None)?;
+        let text = str::from_utf8(&decoded).map_err(|_| None)?;
+        let (name, password) = text.split_once(':').ok_or(None)?;
+        self.verify(name, password)
+    }
+
+    /// The same for a name and a password.
+    pub(crate) fn verify(&self, name: &str, password: &str) -> Result<Arc<Account>, Option<&str>> {
+        let given = digest(&SHA256, password.as_bytes());
+        let (account, expected) = self.0.get(name).ok_or(None)?;
+        if expected.is_some_and(|it| verify_slices_are_equal(given.as_ref(), it.as_ref()).is_ok()) {
+            return Ok(Arc::clone(account));
+        }
+        Err(Some(&account.name))
+    }
+
+    /// An account that has a password, and the password's digest.
+    pub(crate) fn with_password(&self, name: &str) -> Option<(&Arc<Account>, &Digest)> {
+        let (account, password) = self.0.get(name)?;
+        Some((account, password.as_ref()?))
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Account>> {
+        self.0.values().map(|it| &it.0)
     }
 }
 
-/// The user name, and the digest of the password.
-fn credentials(header: &str) -> Option<(String, Digest)> {
+/// The text of a file that only its owner can read, without the white space around it.
+pub(super) fn read_secret(file: &Path) -> Result<Zeroizing<String>> {
+    let bytes = daemon::files::read_owners(file, MAX_PASSWORD_FILE);
+    let bytes = Zeroizing::new(bytes.map_err(|problem| problem.of(file))?);
+    let text = config::document::text_of(&bytes, file)?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned().into())
+}
+
+fn read_password(file: &Path) -> Result<Digest> {
+    let password = read_secret(file)?;
+    ensure!(
+        password.chars().count() >= MIN_PASSWORD_CHARS && !password.contains('\n'),
+        "{}: the password must be one line of at least {MIN_PASSWORD_CHARS} characters: \
+         generate one with `openssl rand -hex 24`",
+        file.display()
+    );
+    Ok(digest(&SHA256, password.as_bytes()))
+}
+
+fn basic_credentials(header: &str) -> Option<Zeroizing<Vec<u8>>> {
     let (scheme, encoded) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("basic").then_some(())?;
-    let decoded = Zeroizing::new(STANDARD.decode(encoded.trim()).ok()?);
-    let (name, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
-    Some((name.to_owned(), digest(&SHA256, password.as_bytes())))
+    Some(STANDARD.decode(encoded.trim()).ok()?.into())
 }

@@ -1,11 +1,11 @@
 //! The API's entries in the audit log: changes, downloads of credentials, and failed logins.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 
 /// Anybody can fail to log in, and must not push other entries out of the log.
 const FAILURES_PER_WINDOW: u64 = 20;
@@ -17,6 +17,7 @@ const MAX_CHARS: usize = 600;
 pub(super) struct Peer(pub SocketAddr);
 
 /// A request, before it is served.
+#[derive(Clone)]
 pub(super) struct Entry {
     action: String,
     from: String,
@@ -32,23 +33,12 @@ impl Entry {
         let (method, path) = (request.method(), request.uri().path());
         let peer = request.extensions().get::<Peer>();
         let peer = peer.map(|it| it.0.ip().to_string()).unwrap_or_default();
-        // A router appends its client. Whoever connects directly can claim any, so both are logged.
-        let forwarded = request
-            .headers()
-            .get_all("x-forwarded-for")
-            .iter()
-            .next_back();
-        let client = forwarded.and_then(|it| {
-            it.to_str()
-                .ok()?
-                .rsplit(',')
-                .next()?
-                .trim()
-                .parse::<std::net::IpAddr>()
-                .ok()
-        });
-        let is_binding =
-            path.split('/').nth(4) == Some("service_bindings") && path.split('/').count() == 6;
+        // Whoever connects directly can claim any client, so both are logged.
+        let client = forwarded_for(request.headers());
+        let is_binding = matches!(
+            Vec::from_iter(path.split('/'))[..],
+            [_, "v2", _, _, "service_bindings", _] | [_, "v1", _, _, _, _, "credentials", _]
+        );
         Self {
             action: format!("{method} {path}").chars().take(MAX_CHARS).collect(),
             from: client.map_or_else(|| peer.clone(), |it| format!("{it} via {peer}")),
@@ -56,9 +46,9 @@ impl Entry {
         }
     }
 
-    pub(super) fn served(&self, account: &str, status: StatusCode) {
+    pub(super) fn served(&self, who: &str, status: StatusCode) {
         if !self.is_routine {
-            self.write(&format!("account {account}"), &status.as_u16().to_string());
+            self.write(who, &status.as_u16().to_string());
         }
     }
 
@@ -78,6 +68,12 @@ impl Entry {
     fn write(&self, who: &str, result: &str) {
         tracing::info!(target: "audit", who, from = self.from, action = self.action, result, "request");
     }
+}
+
+/// The client that a router has appended to the request.
+pub(super) fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
+    let last = headers.get_all("x-forwarded-for").iter().next_back()?;
+    last.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()
 }
 
 impl Failures {

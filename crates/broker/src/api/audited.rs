@@ -44,7 +44,7 @@ pub(super) async fn audited(
     }
 }
 
-fn unavailable(error: anyhow::Error) -> Rejection {
+pub(super) fn unavailable(error: anyhow::Error) -> Rejection {
     tracing::error!(error = format!("{error:#}"), "cannot serve a request");
     Rejection::Unavailable
 }

@@ -12,7 +12,8 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 
 use super::request::{Body, Call};
-use super::response::{accepted, error, polled, state};
+use super::response::{accepted, describe, error, polled, state};
+use crate::driver::Credentials;
 use crate::model::clock::rfc3339;
 use crate::model::parameters::Access;
 use crate::model::record::{Binding, Operation, OperationKind};
@@ -30,8 +31,7 @@ fn unfinished(call: &Call, operation: &Operation) -> Response {
     if call.query.accepts_incomplete {
         return accepted(operation, json!({}));
     }
-    let state = state(operation, None, None);
-    let description = state["description"].as_str().unwrap_or_default();
+    let description = describe(operation, None, None);
     error(
         StatusCode::SERVICE_UNAVAILABLE,
         &format!("{description}. Try again later"),
@@ -63,7 +63,7 @@ pub(super) async fn bind(
             )?)
         }
     };
-    let binding = bindings::bind(&broker, &address(&call), &wanted).await?;
+    let binding = bindings::bind(&broker, &address(&call), &wanted, None).await?;
     if binding.encrypted.is_some() {
         return Ok(credentials(broker, binding).await?.into_response());
     }
@@ -112,7 +112,7 @@ pub(super) async fn last_operation(
         .ok_or_else(|| call.query.missing(UNKNOWN))?
         .operation;
     if call.query.operation.is_none_or(|id| id == operation.id) {
-        return Ok(polled(&operation, state(&operation, None, None)));
+        return Ok(polled(&operation, state(&operation)));
     }
     match operation.kind {
         OperationKind::Unbind => Ok(Json(
@@ -125,14 +125,17 @@ pub(super) async fn last_operation(
     }
 }
 
-async fn credentials(broker: Arc<Broker>, binding: Binding) -> Result<Json<Value>, Rejection> {
-    let (Some(encrypted), Some(expires)) = (binding.encrypted, binding.expires) else {
+pub(super) async fn decrypt(
+    broker: Arc<Broker>,
+    binding: &Binding,
+) -> Result<Credentials, Rejection> {
+    let (Some(encrypted), Some(expires)) = (binding.encrypted.clone(), binding.expires) else {
         return Err(Rejection::NotFound(
             "the binding has no credentials: see its last_operation".to_owned(),
         ));
     };
     let decrypt = move || {
-        anyhow::Ok(serde_json::from_slice::<Value>(
+        anyhow::Ok(serde_json::from_slice::<Credentials>(
             &broker.key.decrypt(&encrypted)?,
         )?)
     };
@@ -147,6 +150,15 @@ async fn credentials(broker: Arc<Broker>, binding: Binding) -> Result<Json<Value
             "the binding's credentials cannot be decrypted: create a new binding".to_owned(),
         )
     })?;
+    Ok(Credentials {
+        expires,
+        ..credentials
+    })
+}
+
+async fn credentials(broker: Arc<Broker>, binding: Binding) -> Result<Json<Value>, Rejection> {
+    let credentials = decrypt(broker, &binding).await?;
+    let expires = credentials.expires;
     // With a fifth of the lifetime left. The API server may have shortened it.
     let renew_before = expires - expires.saturating_sub(binding.operation.started) / 5;
     Ok(Json(json!({

@@ -32,7 +32,7 @@ pub(crate) fn maintenance_info(release: &Release) -> Value {
     })
 }
 
-fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
+pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
     let text = json!({"type": "string"});
     let list = |description: &str, most: usize| json!({"description": description, "type": "array", "items": text, "maxItems": most});
     let mut update = json!({

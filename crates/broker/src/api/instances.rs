@@ -12,17 +12,18 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use super::request::{Body, Call, check_id};
-use super::response::{accepted, polled, state};
+use super::response::{accepted, describe_in, polled};
 use crate::api::catalog;
 use crate::decisions::orders::{Change, Order};
-use crate::decisions::{health, volumes};
+use crate::decisions::volumes;
+use crate::driver::RestorePoint;
 use crate::fleet::notices;
 use crate::model::clock;
-use crate::model::parameters::{Parameters, invalid};
+use crate::model::parameters::Parameters;
 use crate::model::record::{Cluster, OperationKind, OperationState, Phase};
 use crate::model::rejection::Rejection;
 use crate::shared::Broker;
-use crate::transactions::instances::{self, UNKNOWN};
+use crate::transactions::instances::{self, Ids, UNKNOWN};
 
 pub(super) async fn provision(
     State(broker): State<Arc<Broker>>,
@@ -50,17 +51,9 @@ pub(super) async fn provision(
         .restore
         .as_deref()
         .map_or(Ok(()), check_id)?;
-    if !order.parameters.accept_data_loss.is_empty() {
-        return Err(invalid("accept_data_loss", "applies only to an update"));
-    }
-    if order.parameters.volume_request.is_some() {
-        return Err(Rejection::Invalid(
-            "a new instance has no volumes to back up, restore or convert: use an update"
-                .to_owned(),
-        ));
-    }
+    order.parameters.check_for_new()?;
     call.query.require_async()?;
-    let cluster = instances::provision(&broker, &order).await?;
+    let cluster = instances::provision(&broker, &order, Ids::Unique).await?;
     let body = json!({"metadata": metadata(&cluster, &broker)});
     Ok(match cluster.phase {
         Phase::Running => Json(body).into_response(),
@@ -81,8 +74,10 @@ pub(super) async fn update(
         upgrades: body.asks_for_latest(&broker.plans)?,
     };
     call.query.require_async()?;
-    let cluster =
-        instances::update(&broker, &call.account.name, &call.instance_id, &change).await?;
+    let cluster = instances::update(&broker, &call.account.name, &call.instance_id, |_| {
+        change.clone()
+    })
+    .await?;
     Ok(match cluster.operation.is_in_progress() {
         true => accepted(&cluster.operation, json!({})),
         false => Json(json!({})).into_response(),
@@ -114,11 +109,7 @@ pub(super) async fn fetch(
     if cluster.operation.is_doing(OperationKind::Update) {
         return Err(Rejection::Busy);
     }
-    if let Some(due) = health::check_for_reader(&cluster, clock::now()) {
-        transaction.put_cluster(Some(&cluster), &due);
-        // If this fails, the next request or the regular check does it.
-        let _ = transaction.commit().await;
-    }
+    instances::refresh_for_reader(transaction, &cluster).await;
     Ok(Json(json!({
         "service_id": broker.plans.service.id,
         "plan_id": cluster.shape.plan_id,
@@ -133,8 +124,6 @@ pub(super) async fn restore_points(
     State(broker): State<Arc<Broker>>,
     call: Call,
 ) -> Result<Json<Value>, Rejection> {
-    /// Each reads a directory, on a thread of its own.
-    static READERS: Semaphore = Semaphore::const_new(4);
     let cluster = instances::live(
         &mut broker.transaction(),
         &call.account.name,
@@ -144,6 +133,17 @@ pub(super) async fn restore_points(
     let name = cluster
         .ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?
         .name;
+    Ok(Json(
+        json!({"restore_points": read_restore_points(broker, name).await?}),
+    ))
+}
+
+pub(super) async fn read_restore_points(
+    broker: Arc<Broker>,
+    name: String,
+) -> Result<Vec<RestorePoint>, Rejection> {
+    /// Each reads a directory, on a thread of its own.
+    static READERS: Semaphore = Semaphore::const_new(4);
     let turn = READERS.acquire().await;
     let read = tokio::task::spawn_blocking(move || {
         let _turn = turn;
@@ -152,12 +152,10 @@ pub(super) async fn restore_points(
             |error| tracing::error!(cluster = name, %error, "cannot list the restore points"),
         )
     });
-    let points = read
-        .await
+    read.await
         .ok()
         .and_then(Result::ok)
-        .ok_or(Rejection::Unavailable)?;
-    Ok(Json(json!({"restore_points": points})))
+        .ok_or(Rejection::Unavailable)
 }
 
 pub(super) async fn last_operation(
@@ -174,17 +172,8 @@ pub(super) async fn last_operation(
     let operation = operation.ok_or_else(|| {
         Rejection::Invalid("the instance has no recent operation with this ID".to_owned())
     })?;
-    let request = cluster
-        .volumes
-        .request
-        .as_ref()
-        .filter(|_| operation.id == cluster.operation.id);
-    let progress = if request.is_some() {
-        &cluster.volumes.progress
-    } else {
-        &cluster.progress
-    };
-    let mut body = state(operation, request, progress.as_deref());
+    let mut body =
+        json!({"state": operation.state, "description": describe_in(&cluster, operation)});
     if let Value::String(description) = &mut body["description"] {
         description.extend(
             notices::of_data(&cluster, &broker.view.situation())

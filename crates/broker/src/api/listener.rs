@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -20,6 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::REQUEST_TIMEOUT;
 use super::audit_log::Peer;
 
 /// Together with the worker threads' descriptors, this stays under the usual limit of 1024.
@@ -28,7 +30,7 @@ const MAX_CONNECTIONS_PER_SOURCE: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a request's head, and so for an idle connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// From the handshake to the first authenticated request.
+/// From the handshake to the first request. Unless that is authenticated, it is also the last.
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds a client that never reads its responses.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -110,7 +112,9 @@ async fn connection(
         return;
     };
     let routes = TowerToHyperService::new(routes);
+    let has_request = AtomicBool::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
+        has_request.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(Arc::clone(&place));
         request.extensions_mut().insert(peer);
         routes.call(request)
@@ -121,9 +125,13 @@ async fn connection(
         .header_read_timeout(HEAD_TIMEOUT);
     let stream = TokioIo::new(Patient::new(stream, WRITE_TIMEOUT));
     let mut served = std::pin::pin!(builder.serve_connection(stream, service));
-    let is_open = timeout(AUTHENTICATION_TIMEOUT, served.as_mut())
+    let mut is_open = timeout(AUTHENTICATION_TIMEOUT, served.as_mut())
         .await
         .is_err();
+    // A login may be waiting for the OIDC provider.
+    if is_open && place.is_strangers() && has_request.load(Ordering::Relaxed) {
+        is_open = timeout(REQUEST_TIMEOUT, served.as_mut()).await.is_err();
+    }
     if is_open && !place.is_strangers() {
         let _ = served.await;
     }

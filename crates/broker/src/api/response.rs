@@ -6,7 +6,7 @@ use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::model::record::{Operation, OperationKind, OperationState, VolumeRequest};
+use crate::model::record::{Cluster, Operation, OperationKind, OperationState, VolumeRequest};
 use crate::model::rejection::Rejection;
 
 /// How long a platform should wait before it polls again.
@@ -46,12 +46,29 @@ pub(super) fn accepted(operation: &Operation, mut body: Value) -> Response {
     (StatusCode::ACCEPTED, Json(body)).into_response()
 }
 
-/// The body of `last_operation`.
-pub(super) fn state(
+/// The body of a binding's `last_operation`.
+pub(super) fn state(operation: &Operation) -> Value {
+    json!({"state": operation.state, "description": describe(operation, None, None)})
+}
+
+/// What one of a cluster's operations is doing, or its result.
+pub(super) fn describe_in(cluster: &Cluster, operation: &Operation) -> String {
+    let request = cluster.volumes.request.as_ref();
+    match request.filter(|_| operation.id == cluster.operation.id) {
+        Some(request) => describe(
+            operation,
+            Some(request),
+            cluster.volumes.progress.as_deref(),
+        ),
+        None => describe(operation, None, cluster.progress.as_deref()),
+    }
+}
+
+pub(super) fn describe(
     operation: &Operation,
     request: Option<&VolumeRequest>,
     progress: Option<&str>,
-) -> Value {
+) -> String {
     let (doing, done) = match operation.kind {
         OperationKind::Create => ("Creating the cluster", "The cluster is ready"),
         OperationKind::Update => ("Updating the cluster", "The cluster is updated"),
@@ -61,15 +78,14 @@ pub(super) fn state(
     };
     let [doing, done] = request.map_or([doing, done], VolumeRequest::titles);
     let cause = operation.failure.as_ref().map(|it| it.for_tenant());
-    let description = match (operation.state, progress, cause) {
+    match (operation.state, progress, cause) {
         (OperationState::Succeeded, ..) => done.to_owned(),
         (OperationState::Failed, _, Some(cause)) => format!("{doing} failed: {cause}"),
         (OperationState::Failed, _, None) => format!("{doing} was cancelled by a delete"),
         (OperationState::InProgress, Some(progress), _) => progress.to_owned(),
         (OperationState::InProgress, None, Some(cause)) => format!("{doing}: {cause}; retrying"),
         (OperationState::InProgress, None, None) => doing.to_owned(),
-    };
-    json!({"state": operation.state, "description": description})
+    }
 }
 
 pub(super) fn polled(operation: &Operation, body: Value) -> Response {

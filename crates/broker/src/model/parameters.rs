@@ -111,6 +111,20 @@ impl Parameters {
         })
     }
 
+    /// Rejects those that only an update takes.
+    pub(crate) fn check_for_new(&self) -> Result<(), Rejection> {
+        if !self.accept_data_loss.is_empty() {
+            return Err(invalid("accept_data_loss", "applies only to an update"));
+        }
+        if self.volume_request.is_some() {
+            return Err(Rejection::Invalid(
+                "a new instance has no volumes to back up, restore or convert: use an update"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
     /// These parameters, with the earlier choices for those that are absent.
     pub(crate) fn or(&self, earlier: &Self) -> Self {
         Self {

@@ -54,6 +54,11 @@ pub(crate) mod keys {
         format!("usage/{tenant} {cluster}")
     }
 
+    /// On a lease, so no backup has it.
+    pub(crate) fn session(user: &str, digest: &str) -> String {
+        format!("session/{user}/{digest}")
+    }
+
     pub(crate) fn claim(record: &str) -> String {
         format!("{CLAIMS}{record}")
     }

@@ -316,6 +316,17 @@ impl View {
         read(&mut self.lock().clusters.values().map(|it| &**it))
     }
 
+    /// The clusters that meet a condition, which must not call the view.
+    pub(crate) fn clusters_where(&self, is_wanted: impl Fn(&Cluster) -> bool) -> Vec<Arc<Cluster>> {
+        let state = self.lock();
+        state
+            .clusters
+            .values()
+            .filter(|it| is_wanted(it))
+            .cloned()
+            .collect()
+    }
+
     pub(crate) fn snapshot(&self) -> Snapshot {
         let state = self.lock();
         let is_claimed = |key: &String| {

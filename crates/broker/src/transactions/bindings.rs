@@ -54,6 +54,7 @@ pub(crate) async fn bind(
     broker: &Broker,
     address: &Address<'_>,
     wanted: &Wanted,
+    created_by: Option<&str>,
 ) -> Result<Binding, Rejection> {
     loop {
         let (mut transaction, now) = (broker.transaction(), clock::now());
@@ -120,6 +121,7 @@ pub(crate) async fn bind(
             operation: Operation::new(OperationKind::Bind, now),
             encrypted: None,
             expires: None,
+            created_by: created_by.map(str::to_owned),
         };
         transaction.put(keys::binding(&binding.cluster, &binding.id), &binding, None);
         if transaction.commit().await?.is_some() {

@@ -1,5 +1,6 @@
 //! Provision, update and deprovision, each as one transaction.
 
+use crate::decisions::health;
 use crate::decisions::orders::{self, Change, Order};
 use crate::model::clock;
 use crate::model::random;
@@ -9,8 +10,21 @@ use crate::shared::Broker;
 use crate::storage::database::{Transaction, keys};
 use crate::storage::view;
 
+/// What an order for the instance ID of a deleted cluster means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ids {
+    /// It is a delayed repeat: a platform uses each ID once.
+    Unique,
+    /// It is a new order: people reuse names. The deleted cluster becomes `ID.NAME`.
+    Reusable,
+}
+
 /// Accepts an order, or recognises its repeat.
-pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster, Rejection> {
+pub(crate) async fn provision(
+    broker: &Broker,
+    order: &Order,
+    ids: Ids,
+) -> Result<Cluster, Rejection> {
     // A broker that has just started does not know yet which settings are proven.
     view::wait_until(|| broker.view.is_following())
         .await
@@ -23,12 +37,20 @@ pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster,
             .await?;
         let source = order.parameters.restore.as_ref();
         if let Some(cluster) = existing {
-            // Restoring under the old ID is deliberate, unless this very order is what was deleted.
-            let is_restored = cluster.phase == Phase::Deleted
-                && source.is_some_and(|it| [&cluster.instance_id, &cluster.name].contains(&it))
-                && cluster.order.1 != order.parameters;
-            if !is_restored {
+            let is_source =
+                source.is_some_and(|it| [&cluster.instance_id, &cluster.name].contains(&it));
+            let is_free = match (ids, cluster.phase) {
+                // Restoring under the old ID is deliberate, unless this very order is what was deleted.
+                (Ids::Unique, Phase::Deleted) => is_source && cluster.order.1 != order.parameters,
+                (Ids::Reusable, Phase::Deleted) => true,
+                (Ids::Reusable, Phase::Failed) => is_source,
+                _ => false,
+            };
+            if !is_free {
                 return orders::check_repeat(&cluster, order).map(|()| cluster);
+            }
+            if !is_source {
+                set_aside(&mut transaction, cluster).await?;
             }
         }
         let (before, mut cluster) = match source {
@@ -68,6 +90,23 @@ pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster,
     }
 }
 
+/// Renames a deleted cluster. Its old ID's key is left for the new cluster to overwrite.
+async fn set_aside(
+    transaction: &mut Transaction<'_>,
+    mut deleted: Cluster,
+) -> Result<(), Rejection> {
+    deleted.instance_id = format!("{}.{}", deleted.instance_id, deleted.name);
+    let key = keys::instance(&deleted.account, &deleted.instance_id);
+    if transaction.entry(&key).await?.is_some() {
+        return Err(Rejection::Conflict(
+            "a deleted cluster has this name and cannot be renamed: choose another name".to_owned(),
+        ));
+    }
+    transaction.put(key, &deleted.name, None);
+    transaction.put(keys::cluster(&deleted.name), &deleted, None);
+    Ok(())
+}
+
 /// The name of the cluster that had the instance ID `source` before a failed restore, or else `source` itself.
 fn name_of(broker: &Broker, order: &Order, source: &str) -> String {
     let is_source = |it: &&Cluster| {
@@ -89,18 +128,19 @@ fn check_backup_quota(broker: &Broker, tenant: &str) -> Result<(), Rejection> {
         .with_clusters(|all| orders::check_backup_quota(tenant, all, config))
 }
 
+/// `change` gets the cluster as it is in the transaction.
 pub(crate) async fn update(
     broker: &Broker,
     account: &str,
     id: &str,
-    change: &Change,
+    change: impl Fn(&Cluster) -> Change,
 ) -> Result<Cluster, Rejection> {
     loop {
         let mut transaction = broker.transaction();
         let before = live(&mut transaction, account, id).await?;
         let before = before.ok_or_else(|| Rejection::Invalid(UNKNOWN.to_owned()))?;
         let mut cluster = before.clone();
-        orders::update(&mut cluster, change, &broker.plans, clock::now())?;
+        orders::update(&mut cluster, &change(&before), &broker.plans, clock::now())?;
         if commit(broker, transaction, Some(&before), &cluster).await? {
             return Ok(cluster);
         }
@@ -121,6 +161,15 @@ pub(crate) async fn deprovision(
         if commit(broker, transaction, Some(&before), &cluster).await? {
             return Ok(cluster);
         }
+    }
+}
+
+/// Starts a health check if the tenant is reading old results. `transaction` has read the cluster.
+pub(crate) async fn refresh_for_reader(mut transaction: Transaction<'_>, cluster: &Cluster) {
+    if let Some(due) = health::check_for_reader(cluster, clock::now()) {
+        transaction.put_cluster(Some(cluster), &due);
+        // If this fails, the next request or the regular check does it.
+        let _ = transaction.commit().await;
     }
 }
 

@@ -25,6 +25,9 @@ pub struct Binding {
     pub encrypted: Option<String>,
     /// When they expire.
     pub expires: Option<Millis>,
+    /// The user who asked for it through the tenant API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
 }
 
 impl Binding {

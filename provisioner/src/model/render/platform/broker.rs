@@ -203,12 +203,19 @@ fn config(platform: &Platform, host: &Host) -> Value {
         name: name.clone(),
         tenant: None,
         locked: true,
+        admins: Vec::new(),
+        viewers: Vec::new(),
     });
     let accounts = spec.accounts.iter().cloned().chain(former).map(|it| {
         let file = if it.locked { LOCKED } else { &it.name };
         let mut account = json!({"name": it.name, "password_file": format!("{PASSWORDS}/{file}")});
         if let Some(tenant) = &it.tenant {
             account["tenant"] = json!(tenant);
+        }
+        for (field, groups) in [("admins", &it.admins), ("viewers", &it.viewers)] {
+            if !groups.is_empty() {
+                account[field] = json!(groups);
+            }
         }
         account
     });

@@ -110,7 +110,7 @@ proptest! {
             for (name, password) in could_order {
                 let account = config.accounts.iter().find(|it| it.name == name).unwrap();
                 let is_open = platform.source.spec.accounts.iter().any(|it| it.name == name && !it.locked);
-                prop_assert_eq!(file(account.password_file.to_str().unwrap()) == password, is_open);
+                prop_assert_eq!(file(account.password_file.as_ref().unwrap().to_str().unwrap()) == password, is_open);
             }
             let pool = PoolFile::parse(&file("/etc/gatehouse/pool.yaml"), Path::new("")).unwrap();
             prop_assert!(pool.hosts.iter().any(|it| it.name == "a" && it.address == usage().hosts[0].address));

@@ -1,0 +1,65 @@
+//! How people log in to the console and to `gatehouse`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::error::{InvalidValue, quoted};
+use crate::net::kinds::duration;
+use crate::net::url::check_authority;
+use crate::net::{HOUR, MINUTE};
+use crate::reader::declare_mapping;
+use crate::reader::kinds::{FilePath, List, Text, list, text};
+
+declare_mapping! {
+    /// The `oidc` section.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct OidcLogin {
+        /// The provider's URL, exactly as in its tokens.
+        pub issuer: String = required(text("an https:// URL", Some("^https://"), issuer)),
+        /// The broker's client ID. Register the redirect URI `https://BROKER/callback` for it.
+        pub client_id: String = required(name()),
+        /// File with the client's secret. Only its owner may be able to read it. Default: the client is a public one.
+        pub client_secret_file: Option<PathBuf> = optional(FilePath),
+        /// CA bundle (PEM) for the provider's certificate. Default: the system's CAs.
+        pub ca: Option<PathBuf> = optional(FilePath),
+        /// The scopes to request besides `openid`. Default: those of `email`, `profile`, `groups` and `offline_access` that the provider lists.
+        pub scopes: Option<Vec<String>> = optional(list(name()).of_length(0..=32)),
+        /// The claim with a user's groups.
+        pub groups_claim: String = defaulted(name(), json!("groups")),
+        /// How long a user's groups are trusted before the provider is asked again.
+        pub recheck_after: Duration = defaulted(duration().usually(MINUTE, HOUR), json!("5m")),
+    }
+}
+
+/// Groups at the provider.
+pub(crate) fn groups() -> List<Text<String>> {
+    list(name()).of_length(0..=100)
+}
+
+fn name() -> Text<String> {
+    text("a name", Some("\\S"), |it| {
+        if it.trim().is_empty() || it.len() > 1024 || it.contains(char::is_control) {
+            return Err(InvalidValue::new("must be one line of 1 to 1024 bytes"));
+        }
+        Ok(it.to_owned())
+    })
+}
+
+fn issuer(value: &str) -> Result<String, InvalidValue> {
+    let host = value
+        .strip_prefix("https://")
+        .and_then(|it| it.split('/').next());
+    let is_plain = value
+        .bytes()
+        .all(|it| it.is_ascii_graphic() && !b"?#".contains(&it));
+    if is_plain && host.is_some_and(|it| check_authority(it).is_ok()) {
+        return Ok(value.to_owned());
+    }
+    Err(
+        InvalidValue::new(format!("{} is not the URL of an issuer", quoted(value))).help(
+            "write it without a query or credentials: `https://login.example.org/realms/staff`",
+        ),
+    )
+}

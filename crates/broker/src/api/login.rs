@@ -1,0 +1,113 @@
+//! Who is logged in to the tenant API, and with which roles.
+//!
+//! A session is a bearer token, never a cookie: tenants' applications can set cookies for the broker's parent domain, and
+//! browsers send cookies along with those applications' requests.
+
+pub(super) mod attempts;
+pub(super) mod oidc;
+mod sessions;
+mod token;
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use config::broker::{Account, BrokerConfig};
+use tenant_api::{Membership, Role};
+
+use self::oidc::Provider;
+use super::accounts::Accounts;
+use crate::model::clock::{Millis, rfc3339_seconds};
+use crate::model::rejection::Rejection;
+use crate::storage::database::DatabaseError;
+
+/// The ways to log in.
+pub(crate) struct Logins {
+    pub(super) accounts: Arc<Accounts>,
+    pub(super) provider: Option<Provider>,
+}
+
+/// The holder of a valid session.
+pub(super) struct User {
+    /// Stable, and safe in keys and names.
+    pub(super) id: String,
+    /// For people and the audit log.
+    pub(super) name: String,
+    pub(super) is_person: bool,
+    pub(super) accounts: Vec<(Arc<Account>, Role)>,
+    pub(super) expires: Millis,
+    /// The session's key in the store.
+    key: String,
+}
+
+/// Why there is no [`User`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoginError {
+    #[error("the session is missing or has ended: log in")]
+    NoSession,
+    #[error("{0} is in no group that has access: ask the operator")]
+    NoAccount(String),
+    #[error(transparent)]
+    Provider(#[from] oidc::Error),
+    #[error(transparent)]
+    Store(#[from] Rejection),
+}
+
+impl From<DatabaseError> for LoginError {
+    fn from(error: DatabaseError) -> Self {
+        Self::Store(error.into())
+    }
+}
+
+impl Logins {
+    /// Reads the passwords, and the provider's secret and CA. It does not contact the provider.
+    pub(crate) fn load(config: &BrokerConfig) -> Result<Self> {
+        let provider = config.oidc.as_ref().map(Provider::load);
+        Ok(Self {
+            accounts: Arc::new(Accounts::load(&config.accounts)?),
+            provider: provider.transpose().context("oidc")?,
+        })
+    }
+
+    fn accounts_of(&self, groups: &[String]) -> Vec<(Arc<Account>, Role)> {
+        let is_in = |listed: &[String]| listed.iter().any(|it| groups.contains(it));
+        let mut found = Vec::new();
+        for account in self.accounts.all() {
+            if is_in(&account.admins) {
+                found.push((Arc::clone(account), Role::Admin));
+            } else if is_in(&account.viewers) {
+                found.push((Arc::clone(account), Role::Viewer));
+            }
+        }
+        found
+    }
+
+    /// The groups that some account names. A person can be in thousands of others.
+    fn relevant(&self, groups: &[String]) -> Vec<String> {
+        let named = self
+            .accounts
+            .all()
+            .flat_map(|it| it.admins.iter().chain(&it.viewers));
+        let found = std::collections::BTreeSet::from_iter(named.filter(|it| groups.contains(it)));
+        found.into_iter().cloned().collect()
+    }
+}
+
+impl User {
+    /// The user in the audit log.
+    pub(super) fn who(&self) -> String {
+        let kind = if self.is_person { "user" } else { "account" };
+        format!("{kind} {}", self.name)
+    }
+
+    pub(super) fn session(&self) -> tenant_api::Session {
+        let membership = |(account, role): &(Arc<Account>, Role)| Membership {
+            name: account.name.clone(),
+            role: *role,
+        };
+        tenant_api::Session {
+            user: self.name.clone(),
+            accounts: self.accounts.iter().map(membership).collect(),
+            expires: rfc3339_seconds(self.expires),
+        }
+    }
+}

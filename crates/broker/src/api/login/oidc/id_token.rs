@@ -1,0 +1,143 @@
+//! Verifies an ID token (OpenID Connect Core 1.0, section 3.1.3.7), and reads its claims. Pure.
+
+use config::broker::OidcLogin;
+use jsonwebtoken::errors::{Error, ErrorKind};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use crate::model::bounds::cut;
+
+/// A provider's keys. Those of an unknown kind must not hide the others.
+#[derive(Deserialize)]
+pub(super) struct Keys {
+    keys: Vec<Value>,
+}
+
+/// What the provider says about a person.
+#[derive(Default, Deserialize)]
+pub(super) struct Claims(Map<String, Value>);
+
+pub(super) fn verify(token: &str, keys: &Keys, config: &OidcLogin) -> Result<Claims, Error> {
+    let header = jsonwebtoken::decode_header(token)?;
+    let mut validation = Validation::new(header.alg);
+    validation.set_issuer(&[&config.issuer]);
+    validation.set_audience(&[&config.client_id]);
+    validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+    let mut result = Err(ErrorKind::InvalidSignature.into());
+    for jwk in keys.keys.iter().flat_map(Jwk::deserialize) {
+        let is_named = header.kid.is_none() || header.kid == jwk.common.key_id;
+        // With a published symmetric key, anyone could sign.
+        let key = DecodingKey::from_jwk(&jwk)
+            .ok()
+            .filter(|it| it.family() != AlgorithmFamily::Hmac);
+        if let Some(key) = key.filter(|_| is_named && result.is_err()) {
+            result = jsonwebtoken::decode::<Claims>(token, &key, &validation);
+        }
+    }
+    let claims = result?.claims;
+    if claims.text("azp").is_some_and(|it| it != config.client_id) {
+        return Err(ErrorKind::InvalidAudience.into());
+    }
+    Ok(claims)
+}
+
+impl Claims {
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name)?.as_str()
+    }
+
+    /// Some providers send a single group as a string.
+    pub(super) fn list(&self, name: &str) -> Vec<String> {
+        let values = match self.0.get(name) {
+            Some(Value::Array(values)) => values.iter().collect(),
+            other => Vec::from_iter(other),
+        };
+        values
+            .into_iter()
+            .filter_map(|it| Some(it.as_str()?.to_owned()))
+            .collect()
+    }
+
+    pub(super) fn name(&self) -> String {
+        let mut names = ["email", "preferred_username", "sub"]
+            .into_iter()
+            .filter_map(|it| self.text(it));
+        cut(names.find(|it| !it.is_empty()).unwrap_or_default())
+    }
+
+    pub(super) fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use aws_lc_rs::rand::SystemRandom;
+    use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+    use jsonwebtoken::{Algorithm, EncodingKey, Header};
+    use serde_json::json;
+
+    use super::*;
+
+    fn key() -> EncodingKey {
+        let pair =
+            EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new());
+        EncodingKey::from_ec_der(pair.unwrap().as_ref())
+    }
+
+    #[test]
+    fn only_a_current_token_of_the_provider_for_this_client_is_accepted() {
+        let config = OidcLogin {
+            issuer: "https://login.example".to_owned(),
+            client_id: "gatehouse".to_owned(),
+            client_secret_file: None,
+            ca: None,
+            scopes: None,
+            groups_claim: "groups".to_owned(),
+            recheck_after: Duration::ZERO,
+        };
+        let (own, shared) = (key(), EncodingKey::from_secret(&[7; 32]).unwrap());
+        let published = [(&own, Algorithm::ES256), (&shared, Algorithm::HS256)]
+            .map(|(key, it)| json!(Jwk::from_encoding_key(key, it).unwrap()));
+        let keys = Keys {
+            keys: [json!({"kty": "future"})]
+                .into_iter()
+                .chain(published)
+                .collect(),
+        };
+        let now = jsonwebtoken::get_current_timestamp();
+        let good = json!({"iss": config.issuer, "aud": "gatehouse", "sub": "1", "exp": now + 60, "groups": "staff"});
+        let check = |claims: &Value, key, algorithm| {
+            let token = jsonwebtoken::encode(&Header::new(algorithm), claims, key).unwrap();
+            verify(&token, &keys, &config)
+        };
+        assert_eq!(
+            check(&good, &own, Algorithm::ES256).unwrap().list("groups"),
+            ["staff"]
+        );
+        let foreign = key();
+        assert!(check(&good, &foreign, Algorithm::ES256).is_err());
+        assert!(check(&good, &shared, Algorithm::HS256).is_err());
+        for (name, value) in [
+            ("iss", json!("https://other.example")),
+            ("iss", Value::Null),
+            ("aud", json!(["kubernetes"])),
+            ("aud", Value::Null),
+            ("azp", json!("kubernetes")),
+            ("exp", json!(now - 600)),
+            ("sub", Value::Null),
+        ] {
+            let mut claims = good.clone();
+            claims[name] = value;
+            assert!(check(&claims, &own, Algorithm::ES256).is_err(), "{claims}");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! The API under `gatehouse` and the console. It changes clusters through the same transactions as the Open Service Broker API.
+//!
+//! A handler gets an account only from the extractors in [`access`], which check the user's role.
+
+mod access;
+mod clusters;
+mod credentials;
+mod error;
+mod reports;
+mod sessions;
+
+use std::sync::{Arc, Mutex};
+
+use ::listener::Place;
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::http::StatusCode;
+use axum::http::header::AUTHORIZATION;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{any, get};
+use axum::{Json, Router};
+use config::broker::parse_settings;
+use config::net::IpRange;
+use utoipa::OpenApi;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use self::error::Error;
+use super::audit_log::{Entry, Failures};
+use super::audited::unavailable;
+use super::login::attempts::Attempts;
+use super::login::{LoginError, Logins};
+use super::{MAX_BODY_BYTES, REQUEST_TIMEOUT};
+use crate::shared::Broker;
+use crate::state::auditor::Auditor;
+
+/// What the handlers share.
+struct Api {
+    broker: Arc<Broker>,
+    auditor: Arc<Auditor>,
+    logins: Arc<Logins>,
+    attempts: Mutex<Attempts>,
+    failures: Arc<Failures>,
+    /// The only peers whose `X-Forwarded-For` is trusted.
+    routers: Vec<IpRange>,
+}
+
+pub(super) fn routes(
+    broker: &Arc<Broker>,
+    auditor: &Arc<Auditor>,
+    logins: Logins,
+    failures: Arc<Failures>,
+) -> Router {
+    let routers = parse_settings(&broker.plans.cluster).map(|it| it.routers);
+    let api = Arc::new(Api {
+        broker: Arc::clone(broker),
+        auditor: Arc::clone(auditor),
+        logins: Arc::new(logins),
+        attempts: Mutex::default(),
+        failures,
+        routers: routers
+            .into_iter()
+            .flatten()
+            .flat_map(|it| it.addresses)
+            .collect(),
+    });
+    let layer = || Arc::clone(&api);
+    let document = document();
+    Router::from(of_accounts())
+        .route_layer(from_fn_with_state(layer(), audited))
+        .merge(of_users())
+        .route_layer(from_fn_with_state(layer(), authenticated))
+        .merge(public())
+        .route("/v1/openapi.json", get(async || Json(document)))
+        .route(
+            "/v1/{*path}",
+            any(async || Error::new(StatusCode::NOT_FOUND, "unknown path: see /v1/openapi.json")),
+        )
+        .method_not_allowed_fallback(async || {
+            Error::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "this path does not support the method",
+            )
+        })
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .layer(from_fn_with_state(layer(), every_request))
+        .with_state(api)
+}
+
+/// The tenant API's OpenAPI description, as `/v1/openapi.json` serves it.
+#[must_use]
+pub fn document() -> serde_json::Value {
+    #[derive(OpenApi)]
+    #[openapi(
+        info(
+            title = "Gatehouse tenant API",
+            description = "Orders and manages an account's clusters. PUT, PATCH and DELETE are safe to repeat. Only an administrator may use an operation whose security requirement has the scope `admin`.",
+            license(name = "Apache-2.0")
+        ),
+        components(schemas(tenant_api::Problem, tenant_api::TrafficRange))
+    )]
+    struct Document;
+
+    let mut document = Document::openapi();
+    let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    document
+        .components
+        .get_or_insert_default()
+        .add_security_scheme("session", bearer);
+    document.security = Some(vec![SecurityRequirement::new("session", [""; 0])]);
+    let all = OpenApiRouter::with_openapi(document)
+        .merge(public())
+        .merge(of_users())
+        .merge(of_accounts());
+    serde_json::to_value(all.into_openapi()).expect("the document is JSON")
+}
+
+fn public() -> OpenApiRouter<Arc<Api>> {
+    OpenApiRouter::new()
+        .routes(routes!(sessions::list_login_methods))
+        .routes(routes!(sessions::log_in_with_password))
+        .routes(routes!(sessions::start_oidc_login))
+        .routes(routes!(sessions::log_in_with_code))
+}
+
+fn of_users() -> OpenApiRouter<Arc<Api>> {
+    OpenApiRouter::new()
+        .routes(routes!(sessions::get_session, sessions::log_out))
+        .routes(routes!(clusters::list_plans))
+}
+
+fn of_accounts() -> OpenApiRouter<Arc<Api>> {
+    OpenApiRouter::new()
+        .routes(routes!(clusters::list_clusters))
+        .routes(routes!(
+            clusters::get_cluster,
+            clusters::create_cluster,
+            clusters::update_cluster,
+            clusters::delete_cluster
+        ))
+        .routes(routes!(clusters::undelete_cluster))
+        .routes(routes!(clusters::add_domain, clusters::remove_domain))
+        .routes(routes!(clusters::list_volumes))
+        .routes(routes!(clusters::get_traffic))
+        .routes(routes!(credentials::issue_token))
+        .routes(routes!(credentials::list_credentials))
+        .routes(routes!(
+            credentials::get_credential,
+            credentials::create_credential,
+            credentials::revoke_credential
+        ))
+}
+
+async fn every_request(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
+    let entry = Entry::of(&request);
+    request.extensions_mut().insert(entry);
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
+    let response = response.unwrap_or_else(|_| {
+        Error::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the request timed out: repeat it",
+        )
+        .into_response()
+    });
+    api.broker.responses.increment(response.status().as_u16());
+    response
+}
+
+async fn authenticated(
+    State(api): State<Arc<Api>>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    let header = request
+        .headers()
+        .get(AUTHORIZATION)
+        .and_then(|it| it.to_str().ok()?.split_once(' '));
+    let token = header
+        .filter(|it| it.0.eq_ignore_ascii_case("bearer"))
+        .ok_or(LoginError::NoSession)?
+        .1
+        .to_owned();
+    let user = api.logins.resume(&api.broker, &token).await?;
+    if let Some(place) = request.extensions().get::<Arc<Place>>() {
+        place.is_known();
+    }
+    let (entry, who) = (Entry::of(&request), user.who());
+    request.extensions_mut().insert(Arc::new(user));
+    let response = next.run(request).await;
+    entry.served(&who, response.status());
+    Ok(response)
+}
+
+/// Keeps an old store from taking orders.
+async fn audited(
+    State(api): State<Arc<Api>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    let (is_change, store) = (!request.method().is_safe(), &api.broker.store);
+    if is_change {
+        api.auditor.confirm(store).await.map_err(unavailable)?;
+    }
+    let response = next.run(request).await;
+    if is_change && response.status().is_success() {
+        api.auditor.record_change(store).await;
+    }
+    Ok(response)
+}

@@ -1,0 +1,201 @@
+//! Access to a cluster's Kubernetes API: users' short-lived tokens, and named credentials. Both are bindings.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use config::error::quoted;
+use config::net::kinds::check_label;
+use serde_json::json;
+use tenant_api::{CredentialRequest, Credentials, Kubeconfig, Role, Token};
+
+use super::access::{Admin, ClusterPath, Member};
+use super::error::{Body, Error};
+use super::{Api, reports};
+use crate::api::bindings::decrypt;
+use crate::api::response::describe;
+use crate::decisions::user_tokens;
+use crate::model::clock;
+use crate::model::parameters::Access;
+use crate::model::record::{Binding, OperationKind, OperationState};
+use crate::model::rejection::Rejection;
+use crate::storage::database::keys;
+use crate::transactions::bindings::{self, Address, Wanted};
+
+/// Shorter than the request's own timeout.
+const WAIT: Duration = Duration::from_secs(20);
+
+/// Issues a short-lived token for kubectl
+///
+/// It lasts up to ten minutes, and has the role `cluster-admin` for an administrator and `view` for a viewer.
+#[utoipa::path(post, path = "/v1/accounts/{account}/clusters/{name}/token", tag = "credentials", params(ClusterPath),
+    responses((status = 200, body = Token), Error))]
+pub(super) async fn issue_token(
+    State(api): State<Arc<Api>>,
+    member: Member,
+) -> Result<Json<Token>, Error> {
+    let role = match member.role {
+        Role::Admin => "cluster-admin",
+        Role::Viewer => "view",
+    };
+    let (all, now) = (api.bindings(&member).await?, clock::now());
+    for spent in all.iter().filter(|it| user_tokens::is_spent(it, now)) {
+        match bindings::unbind(&api.broker, &address(&member, &spent.id)).await {
+            Ok(_) | Err(Rejection::Gone(_)) => {}
+            Err(rejection) => return Err(rejection.into()),
+        }
+    }
+    let id = user_tokens::id_for(&all, &member.user.id, role, now);
+    let binding = api.issue(&member, &id, user_tokens::access(role)).await?;
+    let credentials = decrypt(Arc::clone(&api.broker), &binding).await?;
+    let kubeconfig = config::document::parse(&credentials.kubeconfig)
+        .root
+        .map(|it| it.to_json());
+    let ca = kubeconfig.as_ref().and_then(|it| {
+        it.pointer("/clusters/0/cluster/certificate-authority-data")?
+            .as_str()
+    });
+    Ok(Json(Token {
+        server: credentials.server,
+        certificate_authority_data: ca.map(str::to_owned),
+        token: credentials.token,
+        expires: clock::rfc3339_seconds(credentials.expires),
+        expires_in: credentials.expires.saturating_sub(clock::now()) / 1000,
+    }))
+}
+
+/// Lists a cluster's credentials
+#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/credentials", tag = "credentials", params(ClusterPath),
+    responses((status = 200, body = Credentials), Error))]
+pub(super) async fn list_credentials(
+    State(api): State<Arc<Api>>,
+    member: Member,
+) -> Result<Json<Credentials>, Error> {
+    let (all, now) = (api.bindings(&member).await?, clock::now());
+    let named = all.iter().filter(|it| !user_tokens::is_users(it));
+    Ok(Json(Credentials {
+        credentials: named.map(|it| reports::credential(it, now)).collect(),
+    }))
+}
+
+/// Creates a credential
+///
+/// It belongs to the account, and works until it expires or is revoked, even if its creator is removed.
+#[utoipa::path(put, path = "/v1/accounts/{account}/clusters/{name}/credentials/{credential}", tag = "credentials", security(("session" = ["admin"])),
+    params(ClusterPath, ("credential" = String, Path, description = "The credential's name", example = "ci")),
+    request_body = CredentialRequest, responses((status = 200, body = Kubeconfig), Error))]
+pub(super) async fn create_credential(
+    State(api): State<Arc<Api>>,
+    Admin(member): Admin,
+    Body(request): Body<CredentialRequest>,
+) -> Result<Json<Kubeconfig>, Error> {
+    check_label(&member.item).map_err(|reason| Rejection::Invalid(reason.to_string()))?;
+    let given = json!(request).as_object().cloned().unwrap_or_default();
+    let access = Access::parse(&given, api.broker.plans.service.binding_lifetime)?;
+    member.live_cluster(&mut api.broker.transaction()).await?;
+    api.kubeconfig(&api.issue(&member, &member.item, access).await?)
+        .await
+}
+
+/// Downloads a credential
+#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/credentials/{credential}", tag = "credentials", security(("session" = ["admin"])),
+    params(ClusterPath, ("credential" = String, Path, description = "The credential's name", example = "ci")),
+    responses((status = 200, body = Kubeconfig), Error))]
+pub(super) async fn get_credential(
+    State(api): State<Arc<Api>>,
+    Admin(member): Admin,
+) -> Result<Json<Kubeconfig>, Error> {
+    api.kubeconfig(&api.named(&member).await?).await
+}
+
+/// Revokes a credential
+#[utoipa::path(delete, path = "/v1/accounts/{account}/clusters/{name}/credentials/{credential}", tag = "credentials", security(("session" = ["admin"])),
+    params(ClusterPath, ("credential" = String, Path, description = "The credential's name", example = "ci")),
+    responses((status = 204, description = "Its token no longer works"), Error))]
+pub(super) async fn revoke_credential(
+    State(api): State<Arc<Api>>,
+    Admin(member): Admin,
+) -> Result<StatusCode, Error> {
+    api.named(&member).await?;
+    let binding = bindings::unbind(&api.broker, &address(&member, &member.item)).await?;
+    match bindings::wait(&api.broker, &binding, WAIT).await? {
+        Some(it) if it.credential == binding.credential => Err(unfinished(&it)),
+        _ => Ok(StatusCode::NO_CONTENT),
+    }
+}
+
+impl Api {
+    async fn bindings(&self, member: &Member) -> Result<Vec<Binding>, Error> {
+        let mut transaction = self.broker.transaction();
+        let cluster = member.live_cluster(&mut transaction).await?;
+        Ok(transaction.all(&keys::binding(&cluster.name, "")).await?)
+    }
+
+    /// The credential in the path. A user's token is not one, so that nobody can act under another's name.
+    async fn named(&self, member: &Member) -> Result<Binding, Error> {
+        let mut all = self.bindings(member).await?.into_iter();
+        let found = all.find(|it| it.id == member.item && !user_tokens::is_users(it));
+        let missing = || {
+            Rejection::NotFound(format!(
+                "the cluster has no credential named {}",
+                quoted(&member.item)
+            ))
+        };
+        Ok(found.ok_or_else(missing)?)
+    }
+
+    /// Returns the binding once it has its credentials.
+    async fn issue(&self, member: &Member, id: &str, access: Access) -> Result<Binding, Error> {
+        let (address, wanted) = (address(member, id), Wanted::Access(access));
+        let binding =
+            bindings::bind(&self.broker, &address, &wanted, Some(&member.user.name)).await?;
+        let current = bindings::wait(&self.broker, &binding, WAIT).await?;
+        let current = current
+            .filter(|it| it.operation.id == binding.operation.id)
+            .ok_or(Rejection::Busy)?;
+        if current.encrypted.is_none() {
+            return Err(unfinished(&current));
+        }
+        Ok(current)
+    }
+
+    async fn kubeconfig(&self, binding: &Binding) -> Result<Json<Kubeconfig>, Error> {
+        let credential = reports::credential(binding, clock::now());
+        let is_valid = binding.operation.kind == OperationKind::Bind
+            && binding.expires.is_some_and(|it| it > clock::now());
+        if !is_valid {
+            let advice = if binding.operation.is_doing(OperationKind::Bind) {
+                "try again later"
+            } else {
+                "revoke it, and create it again"
+            };
+            return Err(Rejection::Conflict(format!(
+                "the credential's state is {}: {advice}",
+                credential.state
+            ))
+            .into());
+        }
+        Ok(Json(Kubeconfig {
+            credential,
+            kubeconfig: decrypt(Arc::clone(&self.broker), binding).await?.kubeconfig,
+        }))
+    }
+}
+
+fn address<'a>(member: &'a Member, binding_id: &'a str) -> Address<'a> {
+    Address {
+        account: &member.account.name,
+        instance_id: &member.name,
+        binding_id,
+    }
+}
+
+fn unfinished(binding: &Binding) -> Error {
+    let status = match binding.operation.state {
+        OperationState::Failed => StatusCode::UNPROCESSABLE_ENTITY,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    Error::new(status, describe(&binding.operation, None, None))
+}

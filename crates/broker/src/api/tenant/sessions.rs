@@ -1,0 +1,175 @@
+//! `/v1/login` and `/v1/session`.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+use axum::extract::State;
+use axum::http::header::HOST;
+use axum::http::{HeaderMap, StatusCode};
+use axum::{Extension, Json};
+use listener::Source;
+use oauth2::RedirectUrl;
+use tenant_api::{
+    Authorization, AuthorizationRequest, CodeLogin, LoginMethods, NewSession, PasswordLogin,
+    Session,
+};
+
+use super::Api;
+use super::error::{Body, Error};
+use crate::api::audit_log::{Entry, Peer, forwarded_for};
+use crate::api::console::CALLBACK;
+use crate::api::login::oidc::Provider;
+use crate::api::login::{LoginError, User};
+use crate::model::rejection::Rejection;
+
+const MAX_STATE_BYTES: usize = 128;
+/// A SHA-256 in base64url.
+const CHALLENGE_BYTES: usize = 43;
+
+/// Lists the ways to log in
+#[utoipa::path(get, path = "/v1/login", tag = "login", security(()), responses((status = 200, body = LoginMethods)))]
+pub(super) async fn list_login_methods(State(api): State<Arc<Api>>) -> Json<LoginMethods> {
+    Json(LoginMethods {
+        oidc: api.logins.provider.is_some(),
+    })
+}
+
+/// Logs in with an account's password
+#[utoipa::path(post, path = "/v1/login/password", tag = "login", security(()), request_body = PasswordLogin,
+    responses((status = 200, body = NewSession), Error))]
+pub(super) async fn log_in_with_password(
+    State(api): State<Arc<Api>>,
+    Extension(entry): Extension<Entry>,
+    Extension(Peer(peer)): Extension<Peer>,
+    headers: HeaderMap,
+    Body(login): Body<PasswordLogin>,
+) -> Result<Json<NewSession>, Error> {
+    let is_router = api
+        .routers
+        .iter()
+        .any(|it| it.contains(peer.ip().to_canonical()));
+    let client = forwarded_for(&headers).filter(|_| is_router);
+    let source = Source::of(client.map_or(peer, |it| SocketAddr::new(it, 0)));
+    verify(&api, &login, source, &entry)?;
+    let started = api
+        .logins
+        .start_for_account(&api.broker, &login.account)
+        .await?;
+    Ok(new_session(started, &entry))
+}
+
+fn verify(api: &Api, login: &PasswordLogin, source: Source, entry: &Entry) -> Result<(), Error> {
+    let (mut attempts, now) = (
+        api.attempts.lock().unwrap_or_else(PoisonError::into_inner),
+        Instant::now(),
+    );
+    if let Some(wait) = attempts.wait(source, &login.account, now) {
+        return Err(Error::too_many_logins(wait.as_secs() + 1));
+    }
+    let verified = api.logins.accounts.verify(&login.account, &login.password);
+    verified.map(drop).map_err(|account| {
+        attempts.fail(source, &login.account, now);
+        entry.rejected(account, &api.failures);
+        Error::new(
+            StatusCode::UNAUTHORIZED,
+            "the account or the password is wrong",
+        )
+    })
+}
+
+/// Starts a login with OpenID Connect
+///
+/// The provider sends the browser back to `/callback`, with the code and the state.
+#[utoipa::path(post, path = "/v1/login/oidc", tag = "login", security(()), request_body = AuthorizationRequest,
+    responses((status = 200, body = Authorization), Error))]
+pub(super) async fn start_oidc_login(
+    State(api): State<Arc<Api>>,
+    headers: HeaderMap,
+    Body(request): Body<AuthorizationRequest>,
+) -> Result<Json<Authorization>, Error> {
+    let (
+        provider,
+        AuthorizationRequest {
+            code_challenge,
+            state,
+        },
+    ) = (provider(&api)?, request);
+    if code_challenge.len() != CHALLENGE_BYTES || !(1..=MAX_STATE_BYTES).contains(&state.len()) {
+        let reason = format!(
+            "code_challenge must have {CHALLENGE_BYTES} bytes, and state 1 to {MAX_STATE_BYTES}"
+        );
+        return Err(Rejection::Invalid(reason).into());
+    }
+    let url = provider
+        .authorization_url(redirect(&headers)?, &code_challenge, &state)
+        .await;
+    Ok(Json(Authorization {
+        url: url.map_err(LoginError::from)?,
+    }))
+}
+
+/// Completes a login with OpenID Connect
+#[utoipa::path(post, path = "/v1/login/code", tag = "login", security(()), request_body = CodeLogin,
+    responses((status = 200, body = NewSession), Error))]
+pub(super) async fn log_in_with_code(
+    State(api): State<Arc<Api>>,
+    Extension(entry): Extension<Entry>,
+    headers: HeaderMap,
+    Body(login): Body<CodeLogin>,
+) -> Result<Json<NewSession>, Error> {
+    let identity = provider(&api)?
+        .log_in(redirect(&headers)?, login.code, login.code_verifier)
+        .await;
+    let identity = identity
+        .map_err(LoginError::from)
+        .inspect_err(|_| entry.rejected(None, &api.failures))?;
+    let started = api.logins.start_for_person(&api.broker, &identity).await;
+    if let Err(LoginError::NoAccount(name)) = &started {
+        entry.served(&format!("user {name}"), StatusCode::FORBIDDEN);
+    }
+    Ok(new_session(started?, &entry))
+}
+
+/// Reads the session
+#[utoipa::path(get, path = "/v1/session", tag = "login", responses((status = 200, body = Session), Error))]
+pub(super) async fn get_session(Extension(user): Extension<Arc<User>>) -> Json<Session> {
+    Json(user.session())
+}
+
+/// Logs out
+#[utoipa::path(delete, path = "/v1/session", tag = "login", responses((status = 204, description = "The session has ended"), Error))]
+pub(super) async fn log_out(
+    State(api): State<Arc<Api>>,
+    Extension(user): Extension<Arc<User>>,
+) -> Result<StatusCode, Error> {
+    user.log_out(&api.broker).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn new_session((token, user): (String, User), entry: &Entry) -> Json<NewSession> {
+    entry.served(&user.who(), StatusCode::OK);
+    Json(NewSession {
+        token,
+        session: user.session(),
+    })
+}
+
+fn provider(api: &Api) -> Result<&Provider, Rejection> {
+    let missing = || {
+        Rejection::NotFound(
+            "this broker has no OIDC provider: log in with an account's password".to_owned(),
+        )
+    };
+    api.logins.provider.as_ref().ok_or_else(missing)
+}
+
+/// The broker does not know its public name. A false one is harmless: the provider accepts only registered URIs.
+fn redirect(headers: &HeaderMap) -> Result<RedirectUrl, Rejection> {
+    let host = headers
+        .get(HOST)
+        .and_then(|it| it.to_str().ok())
+        .unwrap_or_default();
+    let url = format!("https://{}{CALLBACK}", host.trim_end_matches(":443"));
+    RedirectUrl::new(url).map_err(|_| Rejection::Invalid("the Host header is invalid".to_owned()))
+}
