@@ -1,0 +1,185 @@
+//! Calls the broker's tenant API.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use reqwest::{Certificate, Method, StatusCode, Url};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tenant_api::Problem;
+
+/// Longer than the broker's own.
+const TIMEOUT: Duration = Duration::from_secs(40);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Outlasts a restart of the broker.
+const RETRY_FOR: Duration = Duration::from_secs(15);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+pub(crate) struct Api {
+    pub(crate) server: Url,
+    pub(crate) token: Option<String>,
+    /// How long a request that is safe to repeat is repeated while the broker is unavailable.
+    pub(crate) retry_for: Duration,
+    http: reqwest::Client,
+    runtime: tokio::runtime::Runtime,
+}
+
+/// The broker's response to a request that it did not fulfil.
+#[derive(Debug, thiserror::Error)]
+#[error("{description}")]
+pub(crate) struct Refusal {
+    pub(crate) status: StatusCode,
+    description: String,
+}
+
+/// Whether the broker responded with this status.
+pub(crate) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
+    error
+        .downcast_ref::<Refusal>()
+        .is_some_and(|it| it.status == status)
+}
+
+/// Whether the request may succeed later, as it is.
+pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<Refusal>()
+        .is_some_and(|it| it.status.is_server_error())
+        || error.downcast_ref::<reqwest::Error>().is_some()
+}
+
+/// A broker's address, as a user writes it or copies it from the console.
+pub(crate) fn server_url(text: &str) -> Result<Url> {
+    let full = if text.contains("://") {
+        text.to_owned()
+    } else {
+        format!("https://{text}")
+    };
+    let url = Url::parse(&full).with_context(|| format!("{text} is not a broker's address"))?;
+    ensure!(
+        url.scheme() == "https",
+        "{text} does not start with https://"
+    );
+    Ok(Url::parse(&url.origin().ascii_serialization())?)
+}
+
+impl Api {
+    /// `ca` is PEM, and replaces the system's CAs.
+    pub(crate) fn new(server: Url, ca: Option<&str>, token: Option<String>) -> Result<Self> {
+        let mut http = reqwest::Client::builder()
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(TIMEOUT);
+        if let Some(ca) = ca {
+            let roots = Certificate::from_pem_bundle(ca.as_bytes()).unwrap_or_default();
+            ensure!(!roots.is_empty(), "the CA bundle has no PEM certificate");
+            http = http.tls_certs_only(roots);
+        }
+        Ok(Self {
+            server,
+            token,
+            retry_for: RETRY_FOR,
+            http: http.build()?,
+            runtime: tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?,
+        })
+    }
+
+    pub(crate) fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
+        self.send(Method::GET, path, &())
+    }
+
+    /// `path` is below `/v1`. A body of `()` is not sent.
+    pub(crate) fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &[&str],
+        body: &impl Serialize,
+    ) -> Result<T> {
+        let (body, began) = (serde_json::to_value(body)?, Instant::now());
+        let mut url = self.server.clone();
+        // A URL cannot hold these as a segment, and the rest would name another object.
+        ensure!(
+            path.iter().all(|it| !["", ".", ".."].contains(it)),
+            "a name must not be empty, `.` or `..`"
+        );
+        url.path_segments_mut()
+            .expect("it is an https URL")
+            .push("v1")
+            .extend(path);
+        loop {
+            let mut request = self.http.request(method.clone(), url.clone());
+            if let Some(token) = &self.token {
+                request = request.bearer_auth(token);
+            }
+            if !body.is_null() {
+                request = request.json(&body);
+            }
+            match self.runtime.block_on(self.exchange(request)) {
+                Err(error)
+                    if method.is_idempotent()
+                        && is_transient(&error)
+                        && began.elapsed() < self.retry_for =>
+                {
+                    std::thread::sleep(RETRY_AFTER);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn exchange<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T> {
+        let (server, unreachable) = (&self.server, || format!("cannot reach {}", self.server));
+        let response = request
+            .send()
+            .await
+            .map_err(reqwest::Error::without_url)
+            .with_context(unreachable)?;
+        let (status, body) = (
+            response.status(),
+            response.bytes().await.with_context(unreachable)?,
+        );
+        if status.is_success() {
+            let body = if body.is_empty() { &b"null"[..] } else { &body };
+            return serde_json::from_slice(body)
+                .with_context(|| format!("{server} is not a broker, or needs a newer gatehouse"));
+        }
+        let description = match serde_json::from_slice::<Problem>(&body) {
+            _ if status == StatusCode::UNAUTHORIZED && self.token.is_some() => {
+                format!(
+                    "your session has ended: run `gatehouse login {}`",
+                    server.authority()
+                )
+            }
+            Ok(problem) => problem.description,
+            Err(_) => {
+                format!("{server} responded with {status}: check the address, or try again later")
+            }
+        };
+        Err(Refusal {
+            status,
+            description,
+        }
+        .into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_way_to_write_a_broker_gives_one_address() {
+        for text in [
+            "Broker.example",
+            "broker.example:443",
+            "https://broker.example/#/acme/clusters/shop",
+        ] {
+            assert_eq!(
+                server_url(text).unwrap().as_str(),
+                "https://broker.example/"
+            );
+        }
+        assert!(server_url("http://broker.example").is_err());
+    }
+}

@@ -1,0 +1,120 @@
+//! The commands that change a cluster.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use reqwest::Method;
+use serde_json::Value;
+use tenant_api::{Cluster, OperationState, Order, Parameters, State, Undelete, Update};
+
+use super::Account;
+use crate::cli::{Hosts, Target};
+use crate::output::{self, one_line, progress};
+use crate::prompt;
+
+pub(super) fn parameters(hosts: Option<Hosts>, set: Vec<(String, Value)>) -> Result<Parameters> {
+    let mut all = Parameters::new();
+    if let Some(Hosts { workers, size }) = hosts {
+        all.extend(workers.map(|it| ("workers".to_owned(), it.into())));
+        all.extend(size.map(|it| ("size".to_owned(), it.into())));
+    }
+    for (name, value) in set {
+        ensure!(
+            !all.contains_key(&name),
+            "the parameter {name} is given twice"
+        );
+        all.insert(name, value);
+    }
+    Ok(all)
+}
+
+impl Account {
+    pub(super) fn create(&self, target: &Target, order: &Order) -> Result<()> {
+        self.finish_creating(self.send(Method::PUT, &[&target.cluster], order)?, target)
+    }
+
+    pub(super) fn undelete(&self, target: &Target, request: &Undelete) -> Result<()> {
+        self.finish_creating(
+            self.send(Method::POST, &[&target.cluster, "undelete"], request)?,
+            target,
+        )
+    }
+
+    fn finish_creating(&self, accepted: Cluster, target: &Target) -> Result<()> {
+        let name = accepted.summary.name.clone();
+        if accepted.summary.state == State::Failed {
+            bail!(
+                "{}. Run `gatehouse delete {name}` before you create it again",
+                accepted.summary.operation.description
+            );
+        }
+        let cluster = self.follow(accepted, target)?;
+        if cluster.summary.state == State::Creating {
+            return self.print(
+                &cluster,
+                &format!("When it is ready, run `gatehouse use {name}`."),
+            );
+        }
+        let advice = || {
+            format!(
+                "the cluster is ready, but kubectl is not set up; retry with `gatehouse use {name}`"
+            )
+        };
+        let context = self.add_context(&name).with_context(advice)?;
+        self.print(
+            &cluster,
+            &format!("The cluster {name} is ready, and kubectl's context is now {context}."),
+        )
+    }
+
+    pub(super) fn update(&self, target: &Target, update: &Update) -> Result<()> {
+        let accepted: Cluster = self.send(Method::PATCH, &[&target.cluster], update)?;
+        if accepted.summary.operation.state != OperationState::InProgress {
+            return self.print(
+                &accepted,
+                "The cluster is as you asked; no host had to change.",
+            );
+        }
+        let cluster = self.follow(accepted, target)?;
+        output::result(self.json, &cluster, |_| String::new())
+    }
+
+    pub(super) fn delete(&self, target: &Target, yes: bool) -> Result<()> {
+        let (name, before): (_, Cluster) = (&target.cluster, self.get(&[&target.cluster])?);
+        if ![State::Deleting, State::Deleted].contains(&before.summary.state) {
+            let undo = match before.undelete_seconds {
+                0 => "That cannot be undone.".to_owned(),
+                seconds => format!("You can undo that for {}.", span(seconds)),
+            };
+            let warning = format!(
+                "This deletes the cluster {name} of the account {}, with its applications and volumes. {undo}",
+                self.name
+            );
+            prompt::confirm(yes, &warning, name)?;
+        }
+        let cluster = self.follow(self.send(Method::DELETE, &[name], &())?, target)?;
+        // A delete whose final backup fails leaves the cluster running.
+        if cluster.summary.state == State::Deleted
+            && let Err(error) = self.remove_context(name)
+        {
+            progress(&format!("warning: its kubectl context is left: {error:#}"));
+        }
+        match &cluster.summary.restorable_until {
+            Some(time) => self.print(
+                &cluster,
+                &format!("Until {time}, `gatehouse undelete {name}` brings it back."),
+            ),
+            None => output::result(self.json, &cluster, |_| String::new()),
+        }
+    }
+
+    fn print(&self, cluster: &Cluster, text: &str) -> Result<()> {
+        output::result(self.json, cluster, |_| one_line(text) + "\n")
+    }
+}
+
+fn span(seconds: u64) -> String {
+    match seconds {
+        172_800.. => format!("{} days", seconds / 86_400),
+        7200.. => format!("{} hours", seconds / 3600),
+        _ => format!("{} minutes", seconds / 60),
+    }
+}

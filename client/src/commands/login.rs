@@ -1,0 +1,126 @@
+//! `login`, `logout` and `whoami`.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use reqwest::{Method, StatusCode};
+use tenant_api::{LoginMethods, NewSession, PasswordLogin, Session};
+
+use super::browser;
+use crate::api::{Api, has_status};
+use crate::cli::{self, Global};
+use crate::logins::{self, Login};
+use crate::output::{self, one_line, progress, table, word};
+use crate::prompt;
+
+pub(super) fn log_in(global: &Global, options: &cli::Login) -> Result<()> {
+    let (server, mut saved) = logins::find(options.url.as_deref().or(global.server.as_deref()))?;
+    if let Some(file) = &options.ca {
+        let bytes =
+            std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        saved.ca = Some(
+            config::document::text_of(&bytes, file)?
+                .trim_start_matches('\u{feff}')
+                .to_owned(),
+        );
+    }
+    let mut api = Api::new(server, saved.ca.as_deref(), None)?;
+    // A wrong address or CA is likelier than a restart.
+    api.retry_for = Duration::ZERO;
+    let methods: LoginMethods = api.get(&["login"])?;
+    ensure!(
+        methods.oidc || !options.no_browser,
+        "this broker has no OIDC provider: leave out --no-browser"
+    );
+    let NewSession { token, session } =
+        if methods.oidc && !options.password && !options.password_stdin {
+            browser::log_in(&api, options.no_browser)?
+        } else {
+            api.send(
+                Method::POST,
+                &["login", "password"],
+                &password(global, options)?,
+            )?
+        };
+    let has = |name: &String| session.accounts.iter().any(|it| it.name == *name);
+    if let Some(wanted) = &global.account {
+        ensure!(
+            has(wanted),
+            "{} has no access to the account {wanted}: leave out --account to see the others",
+            session.user
+        );
+    }
+    let only = (session.accounts.len() == 1).then(|| session.accounts[0].name.clone());
+    let account = global
+        .account
+        .clone()
+        .or(only)
+        .or(saved.account.filter(has));
+    if account.is_none() {
+        progress("You have several accounts. Choose one with --account, here or in each command.");
+    }
+    let login = Login {
+        token: Some(token),
+        account,
+        ca: saved.ca,
+    };
+    logins::save(&api.server, login)?;
+    // Nobody has the earlier token any more.
+    api.token = saved.token;
+    if api.token.is_some() {
+        let _ = api.send::<()>(Method::DELETE, &["session"], &());
+    }
+    output::result(global.json, &session, |it| describe(it, &api))
+}
+
+fn password(global: &Global, options: &cli::Login) -> Result<PasswordLogin> {
+    if options.password_stdin {
+        return Ok(PasswordLogin {
+            account: global
+                .account
+                .clone()
+                .context("--password-stdin needs --account")?,
+            password: prompt::line("")?,
+        });
+    }
+    Ok(PasswordLogin {
+        account: global
+            .account
+            .clone()
+            .map_or_else(|| prompt::line("Account: "), Ok)?,
+        password: prompt::password()?,
+    })
+}
+
+pub(super) fn log_out(global: &Global) -> Result<()> {
+    let (server, mut login) = logins::find(global.server.as_deref())?;
+    let token = login.token.take();
+    let api = Api::new(server, login.ca.as_deref(), token)?;
+    logins::save(&api.server, login)?;
+    match api.send::<()>(Method::DELETE, &["session"], &()) {
+        Err(error) if !has_status(&error, StatusCode::UNAUTHORIZED) => {
+            return Err(error.context(
+                "the session is removed from this machine, but the broker could not end it",
+            ));
+        }
+        _ => progress(&format!("Logged out of {}.", api.server.authority())),
+    }
+    Ok(())
+}
+
+pub(super) fn whoami(api: &Api, as_json: bool) -> Result<()> {
+    output::result(as_json, &api.get(&["session"])?, |it| describe(it, api))
+}
+
+fn describe(session: &Session, api: &Api) -> String {
+    let (server, user) = (api.server.authority(), one_line(&session.user));
+    let rows = session
+        .accounts
+        .iter()
+        .map(|it| [it.name.clone(), word(&it.role)]);
+    format!(
+        "Logged in to {server} as {user}, until {}.\n\n{}",
+        session.expires,
+        table(["ACCOUNT", "ROLE"], rows)
+    )
+}

@@ -1,0 +1,66 @@
+//! Waits for an operation, and shows its progress.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use reqwest::StatusCode;
+use tenant_api::{Cluster, OperationState, State};
+
+use super::Account;
+use crate::api::{has_status, is_transient};
+use crate::cli::Target;
+use crate::output::progress;
+
+const POLL: Duration = Duration::from_secs(1);
+/// Outlasts an upgrade of the broker.
+const MAX_OUTAGE: Duration = Duration::from_secs(300);
+
+impl Account {
+    /// Returns the cluster once the operation in the broker's response has succeeded, or at once if there is none.
+    pub(super) fn follow(&self, mut cluster: Cluster, target: &Target) -> Result<Cluster> {
+        let first = cluster.summary.operation.clone();
+        if first.state != OperationState::InProgress {
+            return Ok(cluster);
+        }
+        let (began, mut reached, mut shown) = (Instant::now(), Instant::now(), String::new());
+        loop {
+            let operation = std::iter::once(&cluster.summary.operation)
+                .chain(&cluster.history)
+                .find(|it| it.id == first.id)
+                .cloned();
+            let operation = operation
+                .context("another operation has replaced this one: see `gatehouse show`")?;
+            if operation.state == OperationState::Failed {
+                bail!("{}", operation.description);
+            }
+            if operation.description != shown {
+                shown.clone_from(&operation.description);
+                progress(&format!("{:>4} s  {shown}", began.elapsed().as_secs()));
+            }
+            if operation.state == OperationState::Succeeded || target.no_wait {
+                return Ok(cluster);
+            }
+            std::thread::sleep(POLL);
+            match self.get(&[&cluster.summary.name]) {
+                Ok(current) => (cluster, reached) = (current, Instant::now()),
+                // Without a backup, nothing is left of a deleted cluster.
+                Err(error)
+                    if has_status(&error, StatusCode::NOT_FOUND)
+                        && cluster.summary.state == State::Deleting =>
+                {
+                    cluster.summary.state = State::Deleted;
+                    cluster.summary.operation.state = OperationState::Succeeded;
+                    "The cluster is deleted".clone_into(&mut cluster.summary.operation.description);
+                }
+                Err(error) if is_transient(&error) && reached.elapsed() < MAX_OUTAGE => {
+                    progress(&format!("{error}; still waiting"))
+                }
+                Err(error) => {
+                    return Err(
+                        error.context("the operation continues, but its progress is unknown")
+                    );
+                }
+            }
+        }
+    }
+}

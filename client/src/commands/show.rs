@@ -1,0 +1,174 @@
+//! `plans`, `list` and `show`.
+
+use anyhow::{Context as _, Result};
+use serde_json::Value;
+use tenant_api::{Cluster, Clusters, Plan, Plans, State, Summary};
+
+use super::{Account, domains};
+use crate::api::Api;
+use crate::output::{self, one_line, table, word};
+
+pub(super) fn plans(api: &Api, name: Option<&str>, as_json: bool) -> Result<()> {
+    let plans: Plans = api.get(&["plans"])?;
+    if let Some(name) = name {
+        let plan = plans.plans.iter().find(|it| it.name == name);
+        return output::result(
+            as_json,
+            plan.with_context(|| format!("there is no plan {name}: see `gatehouse plans`"))?,
+            parameters,
+        );
+    }
+    output::result(as_json, &plans, |plans| {
+        let row = |plan: &Plan| {
+            let properties = &plan.create_schema["properties"];
+            let workers = properties.get("workers").map_or("1".to_owned(), choices);
+            [
+                plan.name.clone(),
+                plans.kubernetes.clone(),
+                workers,
+                choices(&properties["size"]),
+                plan.description.clone(),
+            ]
+        };
+        table(
+            ["PLAN", "KUBERNETES", "WORKERS", "SIZES", "DESCRIPTION"],
+            plans.plans.iter().map(row),
+        )
+    })
+}
+
+fn parameters(plan: &Plan) -> String {
+    let properties = plan.create_schema["properties"]
+        .as_object()
+        .into_iter()
+        .flatten();
+    let rows = properties.map(|(name, it)| {
+        [
+            name.clone(),
+            choices(it),
+            text(&it["default"]),
+            text(&it["description"]),
+        ]
+    });
+    table(["PARAMETER", "VALUES", "DEFAULT", "DESCRIPTION"], rows)
+}
+
+/// The values that a schema allows.
+fn choices(schema: &Value) -> String {
+    match (schema.get("enum"), schema.get("maximum")) {
+        (Some(values), _) => text(values),
+        (_, Some(maximum)) => format!("{} to {maximum}", schema["minimum"]),
+        _ => text(&schema["type"]),
+    }
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Array(items) => Vec::from_iter(items.iter().map(text)).join(", "),
+        other => other.to_string(),
+    }
+}
+
+impl Account {
+    pub(super) fn list(&self) -> Result<()> {
+        output::result(self.json, &self.get(&[])?, |list: &Clusters| {
+            let row = |it: &Summary| {
+                [
+                    it.name.clone(),
+                    word(&it.state),
+                    it.plan.clone(),
+                    it.kubernetes.clone(),
+                    it.workers.to_string(),
+                    remark(it),
+                ]
+            };
+            let clusters = if list.clusters.is_empty() {
+                "No clusters yet: run `gatehouse create NAME`.\n".to_owned()
+            } else {
+                table(
+                    ["NAME", "STATE", "PLAN", "KUBERNETES", "WORKERS", "NOTE"],
+                    list.clusters.iter().map(row),
+                )
+            };
+            let (used, quota) = (list.used, list.quota);
+            output::progress(&format!(
+                "Quota used: {} of {} clusters, {} of {} hosts.",
+                used.clusters, quota.clusters, used.hosts, quota.hosts
+            ));
+            clusters
+        })
+    }
+
+    pub(super) fn show(&self, cluster: &str) -> Result<()> {
+        output::result(self.json, &self.get(&[cluster])?, details)
+    }
+}
+
+fn remark(cluster: &Summary) -> String {
+    match (cluster.state, &cluster.restorable_until, &cluster.upgrade) {
+        (State::Creating | State::Updating | State::Deleting | State::Failed, ..) => {
+            cluster.operation.description.clone()
+        }
+        (_, Some(time), _) => format!("can be restored until {time}"),
+        _ if !cluster.notices.is_empty() => format!("notices: {}", cluster.notices.len()),
+        (.., Some(version)) => format!("can be upgraded to {version}"),
+        _ => String::new(),
+    }
+}
+
+fn details(cluster: &Cluster) -> String {
+    let (summary, operation) = (&cluster.summary, &cluster.summary.operation);
+    let mut facts = vec![
+        ("Name", summary.name.clone()),
+        ("ID", summary.id.clone()),
+        ("State", word(&summary.state)),
+        ("Plan", summary.plan.clone()),
+        ("Kubernetes", summary.kubernetes.clone()),
+        ("Workers", format!("{}, {}", summary.workers, summary.size)),
+        ("API", cluster.api.clone()),
+        ("Applications", cluster.apps.clone()),
+        (
+            "Operation",
+            format!("{} ({})", operation.description, operation.started),
+        ),
+    ];
+    facts.extend(
+        summary
+            .upgrade
+            .as_ref()
+            .map(|it| ("Upgrade", format!("to {it}, with `gatehouse upgrade`"))),
+    );
+    facts.extend(cluster.checked.clone().map(|it| ("Checked", it)));
+    facts.extend(
+        summary
+            .restorable_until
+            .clone()
+            .map(|it| ("Restorable until", it)),
+    );
+    facts.extend((!cluster.backups.is_empty()).then(|| ("Backups", cluster.backups.join(", "))));
+    facts.extend(
+        cluster
+            .parameters
+            .iter()
+            .map(|(name, it)| ("Parameter", format!("{name}={it}"))),
+    );
+    facts.extend(summary.notices.iter().map(|it| ("Notice", it.clone())));
+    let mut text = String::from_iter(
+        facts
+            .iter()
+            .map(|(name, it)| format!("{name:18}{}\n", one_line(it))),
+    );
+    if !cluster.nodes.is_empty() {
+        let rows = cluster
+            .nodes
+            .iter()
+            .map(|it| [it.name.clone(), it.role.clone(), it.state.clone()]);
+        text += &format!("\n{}", table(["NODE", "ROLE", "STATE"], rows));
+    }
+    if !cluster.domains.is_empty() {
+        text += &format!("\n{}", domains::describe(&cluster.domains));
+    }
+    text
+}

@@ -1,0 +1,102 @@
+//! The client's files. They hold secrets, and several processes use them at once.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tempfile::NamedTempFile;
+
+pub(crate) fn home() -> Result<PathBuf> {
+    std::env::home_dir().context("cannot find your home directory: set HOME")
+}
+
+/// A JSON file in the client's directory.
+fn own(name: &str) -> Result<PathBuf> {
+    let directory = match std::env::var_os("XDG_CONFIG_HOME").filter(|it| !it.is_empty()) {
+        Some(directory) => directory.into(),
+        None => home()?.join(".config"),
+    };
+    Ok(directory.join("gatehouse").join(name))
+}
+
+/// The default, if the file does not exist.
+pub(crate) fn load<T: DeserializeOwned + Default>(name: &str) -> Result<T> {
+    let file = own(name)?;
+    let Some(bytes) = read(&file)? else {
+        return Ok(T::default());
+    };
+    serde_json::from_slice(&bytes)
+        .with_context(|| format!("{} is damaged: delete it, and log in again", file.display()))
+}
+
+/// Changes a file under a lock.
+pub(crate) fn update<T: DeserializeOwned + Serialize + Default>(
+    name: &str,
+    change: impl FnOnce(&mut T),
+) -> Result<()> {
+    let lock = own("lock")?;
+    create_parent(&lock)?;
+    let held = File::create(&lock).and_then(|it| it.lock().map(|()| it));
+    let _held = held.with_context(|| format!("cannot lock {}", lock.display()))?;
+    let mut value = load(name)?;
+    change(&mut value);
+    replace(&own(name)?, &serde_json::to_string_pretty(&value)?)
+}
+
+pub(crate) fn read(file: &Path) -> Result<Option<Vec<u8>>> {
+    match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => {
+            Ok(Some(result.with_context(|| {
+                format!("cannot read {}", file.display())
+            })?))
+        }
+    }
+}
+
+/// Replaces a file, or the target of a link, in one step. Only its owner can read a new one.
+pub(crate) fn replace(file: &Path, text: &str) -> Result<()> {
+    let file = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+    let write = || {
+        let temporary = beside(&file, text)?;
+        if let Ok(old) = fs::metadata(&file) {
+            temporary.as_file().set_permissions(old.permissions())?;
+        }
+        io::Result::Ok(temporary.persist(&file)?)
+    };
+    write()
+        .map(drop)
+        .with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Writes a file that must not exist, unless it has this very text. Only its owner can read it.
+pub(crate) fn create(file: &Path, text: &str) -> Result<()> {
+    if read(file)?.is_some_and(|it| it == text.as_bytes()) {
+        return Ok(());
+    }
+    let written = beside(file, text).and_then(|it| Ok(it.persist_noclobber(file)?));
+    written
+        .map(drop)
+        .with_context(|| format!("cannot create {}", file.display()))
+}
+
+pub(crate) fn create_parent(file: &Path) -> Result<()> {
+    let directory = parent(file);
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))
+}
+
+fn beside(file: &Path, text: &str) -> io::Result<NamedTempFile> {
+    let mut temporary = NamedTempFile::new_in(parent(file))?;
+    temporary.write_all(text.as_bytes())?;
+    temporary.as_file().sync_all()?;
+    Ok(temporary)
+}
+
+fn parent(file: &Path) -> &Path {
+    file.parent()
+        .filter(|it| *it != Path::new(""))
+        .unwrap_or(Path::new("."))
+}

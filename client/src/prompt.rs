@@ -1,0 +1,40 @@
+//! Questions to the user.
+
+use std::io::{self, IsTerminal as _};
+
+use anyhow::{Result, ensure};
+use terminal::output::complain;
+
+use crate::output::one_line;
+
+/// Reads one line of standard input.
+pub(crate) fn line(question: &str) -> Result<String> {
+    complain(&one_line(question));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
+pub(crate) fn password() -> Result<String> {
+    let terminal = console::Term::stderr();
+    ensure!(
+        terminal.is_term() && io::stdin().is_terminal(),
+        "cannot ask for the password without a terminal: use --password-stdin"
+    );
+    complain("Password: ");
+    Ok(terminal.read_secure_line()?.trim().to_owned())
+}
+
+/// Succeeds if `yes` is set, or the user types `expected`.
+pub(crate) fn confirm(yes: bool, warning: &str, expected: &str) -> Result<()> {
+    if yes {
+        return Ok(());
+    }
+    ensure!(
+        io::stdin().is_terminal(),
+        "cannot ask for confirmation without a terminal: use --yes"
+    );
+    let answer = line(&format!("{warning} Type {expected} to continue: "))?;
+    ensure!(answer == expected, "cancelled: nothing was changed");
+    Ok(())
+}
