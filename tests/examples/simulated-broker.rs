@@ -158,6 +158,10 @@ impl Driver for Simulated {
         self.call("restore", target, json!({"file": file}), Some(context))
     }
 
+    fn purge(&self, target: &Target) -> Result<(), Failure> {
+        self.call("purge", target, json!({}), None)
+    }
+
     fn destroy(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
         self.call("destroy", target, json!({}), Some(context))
     }

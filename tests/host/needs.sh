@@ -40,7 +40,7 @@ only_download() {
 packages_for() {
     for need; do
         case $need in
-            nextest | seaweedfs | gateway | kubernetes*) echo "$NEEDS_CONDA" ;;
+            nextest | axe | seaweedfs | gateway | kubernetes*) echo "$NEEDS_CONDA" ;;
             glewlwyd) echo 'sqlite3:sqlite3 libcbor0.8:/usr/lib/*/libcbor.so.0.8 libconfig9:/usr/lib/*/libconfig.so.9' \
                 'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
             postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
@@ -70,10 +70,11 @@ download() {
             parts) build_parts ;;
             promtool) fetch_promtool ;;
             postgres) fetch_packages postgres-15 postgresql-15 postgresql-client-15 ;;
-            glewlwyd) fetch_packages glewlwyd glewlwyd glewlwyd-common ;;
+            glewlwyd) fetch_packages glewlwyd-2 glewlwyd glewlwyd-common libjs-jquery libjs-bootstrap4 libjs-popper.js ;;
             seaweedfs)
                 conda_forge "$cache/seaweedfs-4.18" 1 bin \
                     linux-64/seaweedfs-4.18-hfc2019e_0.conda:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
+            axe) fetch_axe ;;
             gateway) fetch_gateway ;;
             kubernetes*) fetch_kubernetes "$need" ;;
             schemathesis | checkov) python_tool "$need" ;;
@@ -131,7 +132,7 @@ build_release() (
 build_packages_to_upgrade() {
     earlier=$target/other/programs
     mkdir -p "$earlier"
-    ln -sf "$target/debug/router" "$target/debug/provisioner" "$target/debug/provisioner-agent" \
+    ln -sf "$target/debug/router" "$target/debug/provisioner" "$target/debug/provisioner-agent" "$target/debug/gatehouse" \
         "$target/other/debug/nodeguard" "$earlier"
     # They are installed once, on this machine.
     export DPKG_DEB_COMPRESSOR_TYPE=none
@@ -145,6 +146,16 @@ fetch_promtool() (
     [ ! -x "$target/promtool" ] || return 0
     cd "$scratch" && apt-get -q download prometheus || return
     dpkg-deb --fsys-tarfile prometheus_*.deb | tar --extract ./usr/bin/promtool && mv usr/bin/promtool "$target"
+)
+
+# The accessibility checker, from its makers' npm package.
+fetch_axe() (
+    unpacked=$cache/axe-core-4.14.1 address=https://registry.npmjs.org/axe-core/-/axe-core-4.14.1.tgz
+    [ ! -f "$unpacked/axe.min.js" ] || return 0
+    cd "$scratch" && curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output axe.tgz "$address" || return
+    echo 'e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745  axe.tgz' | sha256sum --check --status ||
+        die "$address does not have the pinned SHA-256: check your proxy"
+    mkdir -p "$unpacked" && tar -xzf axe.tgz package/axe.min.js && mv package/axe.min.js "$unpacked"
 )
 
 # fetch_packages DIRECTORY PACKAGE...: likewise.

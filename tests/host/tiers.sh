@@ -71,11 +71,11 @@ subject() {
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
-        broker) needs='edge etcd' crates=broker binaries='provisioner provisioner-agent' ;;
+        broker) needs='edge etcd glewlwyd' crates='broker client' binaries='provisioner provisioner-agent gatehouse' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
-        docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
-        fast) needs=openssl:openssl crates='config daemon certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
+        docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner gatehouse' ;;
+        fast) needs=openssl:openssl crates='config terminal daemon certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }
@@ -126,6 +126,7 @@ long_tier() {
             load_balancers) all="$all $CLUSTER postgres pebble:pebble" ;;
             day::short) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble" ;;
             self_service) all="$all $CLUSTER pebble:pebble glewlwyd" ;;
+            console) all="$all $CLUSTER glewlwyd axe chromium:chromium" ;;
             tenant_pages) all="$all $CLUSTER pebble:pebble jq:jq apache2-utils:htpasswd" ;;
             broker_volumes) all="$all $CLUSTER postgres seaweedfs" ;;
             takeover) all="$all $CLUSTER first-release" ;;

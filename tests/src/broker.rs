@@ -5,6 +5,7 @@
 mod client;
 mod effects;
 mod state;
+mod user;
 mod world;
 
 use std::net::{SocketAddr, TcpStream};
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 
 pub use self::client::{Client, Reply, SERVICE};
 pub use self::state::{Cluster, Host, Node, State, Verb};
+pub use self::user::VERIFIER;
 pub use self::world::{Action, Hook, Moment, Step, World};
 use crate::address::Claim;
 use crate::ca::{Ca, KeyKind};

@@ -95,7 +95,8 @@ impl Client {
             None => self.tls.connect(self.address, &host)?,
         };
         let response = connection.exchange(format!(
-            "{method} {target} HTTP/1.1\r\nHost: {host}\r\n{}Content-Length: {}\r\n\r\n{body}",
+            "{method} {target} HTTP/1.1\r\nHost: {}\r\n{}Content-Length: {}\r\n\r\n{body}",
+            self.address,
             self.headers,
             body.len()
         ))?;
@@ -105,10 +106,13 @@ impl Client {
 
     /// Sends a request for `/v2/service_instances/PATH` until a response arrives. A null body is omitted.
     pub fn request(&self, method: &str, path: &str, body: &Value) -> Reply {
-        let target = format!("/v2/service_instances/{path}");
+        self.send(method, &format!("/v2/service_instances/{path}"), body)
+    }
+
+    pub(super) fn send(&self, method: &str, target: &str, body: &Value) -> Reply {
         let body = Some(body).filter(|it| !it.is_null());
         let body = body.map(Value::to_string).unwrap_or_default();
-        let response = until(&target, || self.exchange(method, &target, &body).ok());
+        let response = until(target, || self.exchange(method, target, &body).ok());
         Reply {
             status: response.status,
             body: serde_json::from_slice(&response.body).unwrap_or_default(),

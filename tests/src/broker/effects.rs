@@ -59,6 +59,7 @@ impl Call<'_> {
             Verb::Backup => self.backup(),
             Verb::Restore => self.restore(),
             Verb::Destroy => self.destroy(),
+            Verb::Purge => Ok(Value::Null),
             Verb::Grant | Verb::Revoke => self.credentials(),
         }?;
         self.step(Moment::After, node)?;

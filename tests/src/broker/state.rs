@@ -22,6 +22,7 @@ pub enum Verb {
     Backup,
     Restore,
     Destroy,
+    Purge,
     Grant,
     Revoke,
 }

@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
 mod api;
+mod client;
 mod fleet;
 mod kills;
 mod lifecycle;
+mod login;
 mod maintenance;
 mod platform;
 mod pool;
@@ -13,3 +15,4 @@ mod replication;
 mod safety;
 mod several;
 mod store;
+mod tenant_api;

@@ -1,0 +1,331 @@
+//! `gatehouse`, against a broker with simulated clusters.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use harness::broker::{Broker, PASSWORD, Verb, until};
+use harness::folder::{self, Folder};
+use harness::process::Process;
+use harness::program;
+use harness::tool::{Output, Tool};
+use serde_json::{Value, json};
+
+/// A user's machine.
+struct Machine(Folder);
+
+impl Machine {
+    fn new(broker: &Broker) -> Self {
+        let home = Folder::new("home").unwrap();
+        folder::write(&home.path().join("ca.pem"), broker.ca.pem()).unwrap();
+        Self(home)
+    }
+
+    fn logged_in(broker: &Broker) -> Self {
+        let machine = Self::new(broker);
+        machine.ok(&format!(
+            "echo {PASSWORD} | gatehouse login {} --ca ca.pem --account acme --password-stdin",
+            broker.address()
+        ));
+        machine
+    }
+
+    /// The arguments of `env` for a script.
+    fn line(&self, script: &str) -> [String; 6] {
+        let binary = program::binary("gatehouse").unwrap();
+        let (home, path) = (self.0.path().display(), binary.parent().unwrap().display());
+        [
+            "-i",
+            &format!("HOME={home}"),
+            &format!("PATH={home}:{path}:/usr/bin"),
+            "sh",
+            "-ec",
+            &format!("cd; {script}"),
+        ]
+        .map(str::to_owned)
+    }
+
+    fn run(&self, script: &str) -> Output {
+        Tool::new("env")
+            .args(self.line(script))
+            .input("")
+            .run()
+            .unwrap()
+    }
+
+    #[track_caller]
+    fn ok(&self, script: &str) -> String {
+        let output = self.run(script);
+        assert!(output.status.success(), "{script}: {output:?}");
+        output.stdout
+    }
+
+    #[track_caller]
+    fn fails(&self, script: &str, message: &str) {
+        let output = self.run(script);
+        assert!(
+            !output.status.success()
+                && format!("{}{}", output.stdout, output.stderr).contains(message),
+            "{script}: {output:?}"
+        );
+    }
+
+    #[track_caller]
+    fn json(&self, script: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("{script} --json"))).unwrap()
+    }
+
+    /// Starts a script, and waits until it prints a text.
+    fn start(&self, script: &str, text: &str) -> Process {
+        let mut command = Command::new("env");
+        command.args(self.line(script));
+        let _ = fs::remove_file(self.0.path().join("gatehouse.log"));
+        let mut process = Process::start("gatehouse", command, None, self.0.path()).unwrap();
+        until(text, || {
+            let has_ended = process.ended().is_some();
+            assert!(
+                process.log().contains(text) || !has_ended,
+                "{}",
+                process.log()
+            );
+            process.log().contains(text).then_some(())
+        });
+        process
+    }
+
+    fn kubeconfig(&self) -> Value {
+        config::document::parse(&self.ok("cat .kube/config"))
+            .root
+            .unwrap()
+            .to_json()
+    }
+}
+
+#[test]
+fn an_interrupted_create_is_rerun_and_ends_with_a_context_beside_the_others() {
+    let broker = Broker::start(json!({}));
+    let machine = Machine::logged_in(&broker);
+    machine.ok("mkdir .kube; echo 'contexts: [{name: shop, context: {cluster: mine}}]' >real; ln -s ../real .kube/config");
+    let held = broker.world.block(Verb::Apply, "");
+    let create = "exec gatehouse create shop --plan clustered --workers 1";
+    machine.start(create, " s  ").crash();
+    let mut again = machine.start(create, " s  ");
+    broker.restart();
+    drop(held);
+    assert!(
+        again.wait(harness::wait::PATIENCE * 4).unwrap().success(),
+        "{}",
+        again.log()
+    );
+    assert_eq!(broker.world.state().clusters.len(), 1);
+
+    let (config, name) = (
+        machine.kubeconfig(),
+        format!("shop.acme@{}", broker.address()),
+    );
+    assert_eq!(
+        (
+            &config["contexts"][0]["context"]["cluster"],
+            &config["current-context"]
+        ),
+        (&json!("mine"), &json!(name))
+    );
+    let plugin = &config["users"][0]["user"]["exec"];
+    let arguments = Vec::from_iter(
+        plugin["args"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it.as_str().unwrap()),
+    );
+    let plugin = format!(
+        "{} {}",
+        plugin["command"].as_str().unwrap(),
+        arguments.join(" ")
+    );
+    let token =
+        || serde_json::from_str::<Value>(&machine.ok(&plugin)).unwrap()["status"]["token"].clone();
+    assert_eq!(token(), "secret-token-1");
+    assert!(
+        !machine
+            .ok("test -L .kube/config; cat real")
+            .contains("secret-token")
+    );
+    for file in ["logins.json", "tokens.json"] {
+        let mode = fs::metadata(machine.0.path().join(".config/gatehouse").join(file))
+            .unwrap()
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o077, 0, "{file}");
+    }
+
+    // With a minute left, the token is renewed if possible, and used if not.
+    let age = |seconds| {
+        machine.ok(&format!("sed -i 's/\"expires_in\": [0-9]*/\"expires_in\": {seconds}/; s/secret-token-1/old/' .config/gatehouse/tokens.json"))
+    };
+    age(60);
+    broker.kill();
+    assert_eq!(token(), "old");
+    broker.run();
+    assert_eq!(token(), "secret-token-1");
+    machine.ok("gatehouse logout");
+    machine.fails(&plugin, "you are not logged in: run `gatehouse login");
+}
+
+#[test]
+fn a_cluster_is_scaled_upgraded_deleted_and_undeleted_and_nothing_is_destroyed_unasked() {
+    let broker = Broker::start(json!({}));
+    let machine = Machine::logged_in(&broker);
+    assert_eq!(machine.json("gatehouse list")["clusters"], json!([]));
+    machine.fails(
+        "gatehouse create shop --plan huge",
+        "choose single or clustered or large",
+    );
+    machine.fails("gatehouse create shop --set 'domains=[a'", "invalid JSON");
+    let id = machine
+        .json("gatehouse create shop --plan clustered --set 'maintenance_window=Sat 02:00-04:00'")
+        ["id"]
+        .clone();
+    assert_eq!(
+        machine.json("gatehouse scale shop --workers 3")["nodes"]
+            .as_array()
+            .unwrap()
+            .len(),
+        4
+    );
+    broker.offer(&["1.32.0", "1.33.0"]);
+    assert!(
+        machine
+            .ok("gatehouse list")
+            .contains("can be upgraded to 1.33.0")
+    );
+    assert_eq!(
+        machine.json("gatehouse upgrade shop")["kubernetes"],
+        "1.33.0"
+    );
+    machine.ok(
+        "gatehouse domain add shop WWW.Shop.example. && gatehouse domain add shop shop.example",
+    );
+    assert_eq!(
+        machine.json("gatehouse domain remove shop shop.example --yes")[0]["name"],
+        "www.shop.example"
+    );
+    machine.ok("gatehouse credential create shop ci --role view -o ci; test $(stat -c %a ci) = 600; gatehouse credential get shop ci | cmp - ci");
+    machine.fails(
+        "gatehouse credential get shop ci -o ca.pem",
+        "cannot create ca.pem",
+    );
+
+    for command in [
+        "delete shop",
+        "credential revoke shop ci",
+        "volume restore shop a/b",
+        "domain remove shop www.shop.example",
+    ] {
+        machine.fails(&format!("echo yes | gatehouse {command}"), "use --yes");
+        machine.fails(
+            &format!("echo no | script -qec 'gatehouse {command}' /dev/null"),
+            "nothing was changed",
+        );
+    }
+    assert_eq!(
+        machine.json("gatehouse credential list shop")[0]["state"],
+        "valid"
+    );
+    let failing = broker.world.fail(Verb::Backup, "", "step");
+    machine.fails("gatehouse delete shop --yes", "Deleting the cluster failed");
+    drop(failing);
+    assert_eq!(
+        machine.kubeconfig()["contexts"].as_array().unwrap().len(),
+        1
+    );
+    machine.ok("echo shop | script -qec 'gatehouse delete shop' /dev/null; gatehouse delete shop");
+    assert_eq!(machine.kubeconfig()["contexts"], json!([]));
+    assert_eq!(machine.json("gatehouse undelete shop")["id"], id);
+    assert_eq!(
+        machine.kubeconfig()["contexts"].as_array().unwrap().len(),
+        1
+    );
+}
+
+#[test]
+fn a_clusters_text_cannot_steer_the_terminal_or_forge_a_line() {
+    let broker = Broker::start(json!({"maintenance": {"check_every": "50ms"}}));
+    let machine = Machine::logged_in(&broker);
+    let id = machine.json("gatehouse create shop --plan clustered")["id"].clone();
+    broker
+        .world
+        .state()
+        .host(id.as_str().unwrap(), "worker-2")
+        .claims = vec!["a/b\x1b[2J\u{202e}\nforged".to_owned()];
+    broker
+        .world
+        .state()
+        .host(id.as_str().unwrap(), "worker-2")
+        .is_down = true;
+    let script = "gatehouse show shop; gatehouse volume list shop";
+    let text = until("the claim", || {
+        Some(machine.ok(script)).filter(|it| it.matches("forged").count() == 2)
+    });
+    assert!(
+        !text.contains(['\x1b', '\u{202e}']) && !text.contains("\nforged"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_person_logs_in_through_a_browser_on_this_machine_or_on_another() {
+    let broker = Broker::start(json!({}));
+    let (machine, address) = (Machine::new(&broker), broker.address());
+    let provider = broker.with_provider(&address.to_string(), "1h");
+    machine.ok("ln -s /usr/bin/true xdg-open; mkfifo typed");
+    let authorize = |login: &Process, person| {
+        let url = login
+            .log()
+            .lines()
+            .find_map(|it| Some(it.strip_prefix("Log in at ")?.to_owned()));
+        provider.authorize(person, &url.unwrap()).unwrap()
+    };
+    let succeeds = |mut login: Process| {
+        assert!(
+            login.wait(harness::wait::PATIENCE).unwrap().success(),
+            "{}",
+            login.log()
+        )
+    };
+
+    let login = machine.start(
+        &format!("exec gatehouse login {address} --ca ca.pem"),
+        "Waiting",
+    );
+    let query = authorize(&login, "ann");
+    let port = query
+        .split_once("state=cli.")
+        .unwrap()
+        .1
+        .split('.')
+        .next()
+        .unwrap();
+    machine.ok(&format!("! curl -s 'http://127.0.0.1:{port}/?state=other&code=x'; curl -fs 'http://127.0.0.1:{port}/?{query}'"));
+    succeeds(login);
+    assert_eq!(machine.json("gatehouse whoami")["user"], "ann@example.org");
+    machine.ok("gatehouse create shop");
+
+    let login = machine.start("exec gatehouse login --no-browser <>typed", "Code:");
+    let query = authorize(&login, "vic");
+    machine.ok(&format!(
+        "echo {} >typed",
+        query
+            .split('&')
+            .find_map(|it| it.strip_prefix("code="))
+            .unwrap()
+    ));
+    succeeds(login);
+    machine.fails("gatehouse delete shop --yes", "you are a viewer");
+    assert!(
+        machine
+            .ok("gatehouse token shop")
+            .contains("secret-token-2"),
+        "the administrator's token is forgotten"
+    );
+}

@@ -1,0 +1,167 @@
+//! Sessions of the tenant API, with passwords and with a real OIDC provider.
+
+use harness::broker::{Broker, Client, PASSWORD, VERIFIER, until};
+use harness::folder;
+use serde_json::{Value, json};
+
+fn session(client: &Client) -> (u16, Value) {
+    let reply = client.call("GET", "session", &Value::Null);
+    (reply.status, reply.body["accounts"].clone())
+}
+
+#[test]
+fn a_session_outlasts_a_restart_and_ends_with_a_logout_or_a_new_password() {
+    let broker = Broker::start(json!({}));
+    let [first, second] = ["acme"; 2].map(|it| broker.log_in(it));
+    broker.restart();
+    first.call("DELETE", "session", &Value::Null).expect(204);
+    assert_eq!(
+        (session(&first).0, session(&second)),
+        (401, (200, json!([{"name": "acme", "role": "admin"}])))
+    );
+    folder::write_secret(
+        &broker.directory().join("password"),
+        "another-long-password",
+    )
+    .unwrap();
+    broker.restart();
+    assert_eq!(session(&second).0, 401);
+}
+
+#[test]
+fn guesses_are_limited_and_lock_out_no_other_address_account_or_session() {
+    let broker = Broker::start(json!({}));
+    let (working, plans) = (broker.log_in("acme"), broker.directory().join("plans.yaml"));
+    let attempt = |from: &str, account, password| {
+        let mut visitor = broker.visitor();
+        visitor.headers += &format!("X-Forwarded-For: {from}\r\n");
+        visitor
+            .call(
+                "POST",
+                "login/password",
+                &json!({"account": account, "password": password}),
+            )
+            .status
+    };
+    // This client is no router, so its claims about its address are ignored.
+    let statuses =
+        Vec::from_iter((0..11).map(|it| attempt(&format!("203.0.113.{it}"), "acme", "wrong")));
+    assert_eq!(statuses, [&[401; 10][..], &[429]].concat());
+    assert_eq!(attempt("203.0.113.99", "acme", PASSWORD), 429);
+    assert_eq!(
+        (
+            attempt("203.0.113.1", "platform", PASSWORD),
+            session(&working).0
+        ),
+        (200, 200)
+    );
+
+    let text = std::fs::read_to_string(&plans).unwrap();
+    folder::write(&plans, text.replace("192.0.2.200", "127.0.0.0/8")).unwrap();
+    broker.restart();
+    let statuses = [(); 11].map(|()| attempt("198.51.100.1, 203.0.113.1", "acme", "wrong"));
+    assert_eq!(
+        (statuses[10], attempt("198.51.100.1", "acme", PASSWORD)),
+        (429, 200)
+    );
+
+    // What a page of another origin can send counts for nothing.
+    let mut form = broker.visitor();
+    form.headers = "Content-Type: text/plain\r\nX-Forwarded-For: 198.51.100.1\r\n".to_owned();
+    for _ in 0..11 {
+        form.call(
+            "POST",
+            "login/password",
+            &json!({"account": "acme", "password": "wrong"}),
+        )
+        .expect(415);
+    }
+    assert_eq!(attempt("198.51.100.1", "acme", PASSWORD), 200);
+}
+
+#[test]
+fn a_person_has_the_role_of_the_current_groups_and_loses_it_with_them() {
+    let broker = Broker::start(json!({}));
+    let mut provider = broker.with_provider(&broker.address().to_string(), "1s");
+    let [ann, vic] = ["ann", "vic"].map(|it| broker.log_in_at(&provider, it));
+    let role = |role| (200, json!([{"name": "acme", "role": role}]));
+    assert_eq!(
+        (session(&ann), session(&vic)),
+        (role("admin"), role("viewer"))
+    );
+    assert_eq!(
+        ann.call("GET", "session", &Value::Null).body["user"],
+        "ann@example.org"
+    );
+
+    // The provider's refresh tokens work once, and these requests all find the groups too old.
+    provider
+        .set_user("ann", &["everyone", "acme-staff"])
+        .unwrap();
+    std::thread::scope(|scope| {
+        for _ in 0..6 {
+            let mut tab = broker.visitor();
+            tab.headers.clone_from(&ann.headers);
+            scope.spawn(move || {
+                until("the new role", || {
+                    Some(session(&tab))
+                        .inspect(|it| assert_eq!(it.0, 200))
+                        .filter(|it| *it == role("viewer"))
+                })
+            });
+        }
+    });
+
+    provider.set_frozen(true);
+    until("the outage", || (session(&vic).0 == 503).then_some(()));
+    provider.set_frozen(false);
+    assert_eq!(
+        session(&ann),
+        role("viewer"),
+        "a session outlasts the provider's outage"
+    );
+
+    let vic = broker.log_in_at(&provider, "vic");
+    provider.set_user("ann", &["everyone", "alumni"]).unwrap();
+    provider.remove_user("vic").unwrap();
+    until("both sessions end", || {
+        (session(&ann).0 == 401 && session(&vic).0 == 401).then_some(())
+    });
+    let login = json!({"code": broker.code_for(&provider, "ann"), "code_verifier": VERIFIER});
+    broker
+        .visitor()
+        .call("POST", "login/code", &login)
+        .expect(403);
+}
+
+#[test]
+fn a_code_works_once_and_only_for_whoever_started_the_login() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1h");
+    let redeem = |code: &str, verifier: &str| {
+        broker
+            .visitor()
+            .call(
+                "POST",
+                "login/code",
+                &json!({"code": code, "code_verifier": verifier}),
+            )
+            .status
+    };
+    assert_eq!(
+        redeem(
+            &broker.code_for(&provider, "ann"),
+            &VERIFIER.replace("43", "44")
+        ),
+        401
+    );
+    let code = broker.code_for(&provider, "ann");
+    assert_eq!(
+        [
+            redeem(&code, VERIFIER),
+            redeem(&code, VERIFIER),
+            redeem(&code, "")
+        ],
+        [200, 401, 401]
+    );
+}
