@@ -51,7 +51,7 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
   demo cluster    Provision a cluster on three bare Debian hosts, use it with kubectl and curl through the router,
                   scan it from a neighbour's host, then destroy it and check that the hosts are unchanged. Needs root.
 
-  demo broker     Two tenants order clusters from the broker with curl. One adds a worker, deletes its cluster and
+  demo broker     Two tenants order clusters with `gatehouse`. One adds a worker, deletes its cluster and
                   restores it on reimaged hosts; the other reaches nothing of it. Needs root.
 
   playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial | MASTERS WORKERS [SPARE...]]
@@ -104,8 +104,8 @@ Tests and checks:
 
 Builds and downloads:
 
-  package         Build Debian packages of the router, node guard and provisioner in target/packages/release, with
-                  units, users, man pages and shell completions. DEBFULLNAME and DEBEMAIL set the maintainer.
+  package         Build Debian packages of the router, node guard, provisioner and client in target/packages/release,
+                  with units, users, man pages and shell completions. DEBFULLNAME and DEBEMAIL set the maintainer.
 
   bpf [write]     Rebuild the node guard's BPF object from ebpf/ and compare it with the committed one. After a change
                   in ebpf/, use `write` to replace the committed object.
@@ -149,8 +149,8 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   stalls and sizes of its backups, and a move against a restart. Needs root, and three times the data plus
                   30 GB in TMPDIR; 15 minutes for 2 GiB, 45 for 20. Prints the figures of docs/results/volumes.md.
 
-  bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation, time of a health
-                  sweep, and memory. About 2 minutes. Prints the first table of docs/results/broker.md.
+  bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation and of a tenant's
+                  list, time of a health sweep, and memory. About 2 minutes. Prints the first tables of docs/results/broker.md.
 
   results nodeguard
                   Run the isolation matrix, mutation, flood and boot tests, and write docs/results/nodeguard.md.
@@ -386,7 +386,7 @@ exec_as_root() {
 }
 
 # What the packages ship, and so what benchmarks and drills measure. A binary built alone gets other features in its dependencies.
-build_shipped() { quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent; }
+build_shipped() { quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent --bin gatehouse; }
 
 packages() {
     # shellcheck disable=SC2086
@@ -421,6 +421,7 @@ lint() {
         docs/examples/*.sh provisioner/src/model/render/*.sh tests/tests/long/*.sh tests/tests/long/platform/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage 'tsc of the fleet page' tsc --checkJs --project crates/broker/src/admin/assets/jsconfig.json
+    stage 'tsc of the console' tsc --checkJs --project crates/broker/src/api/console/jsconfig.json
     stage actionlint workflows
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy

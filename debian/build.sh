@@ -1,6 +1,6 @@
 #!/bin/sh
 # Makes Debian packages of programs that are built: debian/build.sh PROGRAMS VERSION TARGET
-# PROGRAMS is a folder with router, nodeguard, provisioner and provisioner-agent. The packages are in TARGET afterwards, alone.
+# PROGRAMS is a folder with gatehouse, router, nodeguard, provisioner and provisioner-agent. The packages are in TARGET afterwards, alone.
 # DEBFULLNAME and DEBEMAIL say whose packages they are.
 set -eu
 
@@ -17,7 +17,7 @@ mkdir -p "$source/manual/config"
 cp -r "$root/docs" "$root/README.md" "$root/ARCHITECTURE.md" "$root/CONTRIBUTING.md" "$root/SECURITY.md" "$source/manual"
 cp -r "$root/config/examples" "$root/config/schemas" "$source/manual/config"
 
-for program in router nodeguard provisioner; do
+for program in gatehouse router nodeguard provisioner; do
     cp "$programs/$program" "$source/bin"
     "$programs/$program" man-pages "$source/man"
     "$programs/$program" completions bash >"$source/completions/$program"

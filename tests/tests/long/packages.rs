@@ -48,6 +48,21 @@ fn assert_manual_is_installed(host: &RealHost, program: &str) {
 }
 
 #[test]
+fn the_client_installs_on_a_bare_host() {
+    let (root, mut network) = (Root::get().unwrap(), Network::new().unwrap());
+    let mut laptop = RealHost::new(&root, network.host("laptop").unwrap()).unwrap();
+    laptop.boot().unwrap();
+    install(&laptop, "client", "now");
+    let script = "ls /usr/share/man/man1/gatehouse-create.1.gz /usr/share/bash-completion/completions/gatehouse; ! gatehouse list 2>&1";
+    assert!(
+        laptop
+            .succeed(&["sh", "-ec", script])
+            .unwrap()
+            .contains("run `gatehouse login URL`")
+    );
+}
+
+#[test]
 fn an_installed_router_serves_the_first_page() {
     let root = Root::get().unwrap();
     let mut network = Network::new().unwrap();
