@@ -36,6 +36,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("a setting needs a new process", |day| day.set("router.timeouts.client_keepalive", "40s", Router::IsReplaced)),
     ("globex backs up its database", |day| day.back_up("globex")),
     ("every secret is replaced", |day| day.platform.rotate()),
+    ("acme uses gatehouse", Day::use_client),
     ("acme deploys again", |day| day.shops[ACME].deploy()),
     ("globex switches the gateway on", |day| day.platform.update("globex", &json!({"gateway": true}), &day.office)),
     ("the drain timeout passes", Day::outlast_drain),
@@ -180,6 +181,15 @@ impl Day {
             "router: {found:?}, expected {expected:?}"
         );
         Ok(())
+    }
+
+    /// A login through the router, kubectl with a token of its own, and an update.
+    fn use_client(&mut self) -> Result<()> {
+        let user = self.shops[ACME].owner.at_new_home("acme-home")?;
+        let account = self.platform.tenant("acme", &self.office);
+        account.log_in(&user, self.platform.front().host().v4)?;
+        let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; gatehouse logout";
+        user.shell(script).succeed().map(drop)
     }
 
     /// A full backup, and then an increment.

@@ -1,4 +1,4 @@
-//! `demo broker`: two tenants order clusters with curl. One grows its cluster, deletes it and restores it, and the other reaches
+//! `demo broker`: two tenants order clusters with `gatehouse`. One grows its cluster, deletes it and restores it, and the other reaches
 //! nothing of it.
 
 pub(crate) mod timing;
@@ -10,25 +10,24 @@ use config::ports;
 use config::roles::Role;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::stateful;
-use harness::cluster::provisioned::on_demand::{OnDemand, Request, Response, Settings, Tenant};
+use harness::cluster::provisioned::on_demand::{BROKER, OnDemand, PORT, Settings};
 use harness::cluster::provisioned::{Person, ZONE};
 use harness::tool::Tool;
-use serde_json::json;
 
 use crate::isolation::knock;
 use crate::report::Report;
 
 const HOSTS: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
-/// The instance IDs of acme's cluster before and after its deletion, and of globex's.
+/// The clusters of acme and of globex.
 const SHOP: &str = "shop";
-const RESTORED: &str = "shop-restored";
 const LAB: &str = "lab";
 const CLUSTERED: &str = "clustered";
 const SINGLE: &str = "single";
+const OLD_KUBECONFIG: &str = "ci.kubeconfig";
 /// A tenant's file on each of its hosts. No reset removes it.
 const MARKER: &str = "/root/left-by-acme";
 
-/// An ordered cluster, and the holder of its binding.
+/// An ordered cluster, and its owner.
 struct Bound {
     name: String,
     person: Person,
@@ -37,8 +36,6 @@ struct Bound {
 struct Demo<'a> {
     service: &'a mut OnDemand,
     report: &'a mut Report,
-    acme: Tenant,
-    globex: Tenant,
 }
 
 /// Runs `acts` against a broker, and notes the network namespaces that must be empty afterwards.
@@ -69,16 +66,10 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     report.heading("Four bare hosts in a pool, a router and a broker");
     let settings = Settings::default();
     with_broker(&HOSTS, settings, inodes, report, |service, report| {
-        let (acme, globex) = (service.tenant("acme"), service.tenant("globex"));
-        let mut demo = Demo {
-            service,
-            report,
-            acme,
-            globex,
-        };
-        demo.catalog()?;
+        let mut demo = Demo { service, report };
+        demo.pool()?;
         let shop = demo.first_order()?;
-        let lab = demo.second_order(&shop)?;
+        let lab = demo.second_order()?;
         demo.isolation(&shop, &lab)?;
         demo.grow(&shop)?;
         demo.delete(&shop)?;
@@ -89,30 +80,22 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
 }
 
 impl Demo<'_> {
-    fn catalog(&self) -> Result<()> {
-        self.pool()?;
-        self.report.command("cat acme.curlrc");
-        let options = std::fs::read_to_string(self.acme.curlrc())?;
-        self.report.result(&options);
-        let catalog = self.send(&self.acme, &Request::get("catalog"))?;
-        for (index, plan) in [SINGLE, CLUSTERED].into_iter().enumerate() {
-            let field = |name| catalog.text(&format!("/services/0/plans/{index}/{name}"));
-            ensure!(field("id")? == plan, "the catalog lacks the plan {plan}");
-            let description = field("description")?;
-            self.report.line(&format!("plan {plan}: {description}"));
-        }
-        Ok(())
+    fn log_in(&self, tenant: &'static str) -> Result<Person> {
+        self.report.command(&format!(
+            "gatehouse login {BROKER}:{PORT} --account {tenant}"
+        ));
+        self.service.user(tenant)
     }
 
     fn first_order(&mut self) -> Result<Bound> {
         self.report.heading("acme orders a cluster");
-        let (acme, began) = (self.acme.clone(), Instant::now());
-        let order = Request::order(SHOP, CLUSTERED, None);
-        let name = self.complete(&acme, &order)?.cluster()?;
-        let person = self.bind(&acme, SHOP, CLUSTERED, &[&name])?;
+        let (person, began) = (self.log_in("acme")?, Instant::now());
+        self.gatehouse(&person, "plans")?;
+        self.gatehouse(&person, &format!("create {SHOP} --plan {CLUSTERED}"))?;
+        let name = self.service.introduce(&person, SHOP)?;
         self.nodes(&person, 1)?;
         let seen = "1 master and 1 worker; kubectl works through the router";
-        self.report.moment("order and bind", began, seen);
+        self.report.moment("create", began, seen);
         let prices = ["create", "configmap", "prices", "--from-literal=tea=3"];
         self.kubectl(&person, &prices)?;
         let till = [
@@ -130,12 +113,11 @@ impl Demo<'_> {
         Ok(Bound { name, person })
     }
 
-    fn second_order(&mut self, shop: &Bound) -> Result<Bound> {
+    fn second_order(&mut self) -> Result<Bound> {
         self.report.heading("globex orders a cluster");
-        let (globex, began) = (self.globex.clone(), Instant::now());
-        let order = Request::order(LAB, SINGLE, None);
-        let name = self.complete(&globex, &order)?.cluster()?;
-        let person = self.bind(&globex, LAB, SINGLE, &[&name, &shop.name])?;
+        let (person, began) = (self.log_in("globex")?, Instant::now());
+        self.gatehouse(&person, &format!("create {LAB} --plan {SINGLE}"))?;
+        let name = self.service.introduce(&person, LAB)?;
         self.nodes(&person, 1)?;
         let seen = "1 host; kubectl works through the router";
         self.report.moment("a second tenant's order", began, seen);
@@ -146,18 +128,23 @@ impl Demo<'_> {
     fn isolation(&mut self, shop: &Bound, lab: &Bound) -> Result<()> {
         self.report.heading("globex reaches nothing of acme's");
         let began = Instant::now();
-        for (request, status) in [
-            (Request::fetch(SHOP), 404),
-            (Request::fetch(&binding(SHOP)), 404),
-            (Request::bind(&binding(SHOP), CLUSTERED), 400),
-            (Request::delete(SHOP, CLUSTERED), 410),
+        for (command, error) in [
+            ("show shop", "no cluster named"),
+            ("show shop --account acme", "no account named"),
+            ("token shop --account acme", "no account named"),
+            ("delete shop --yes --account acme", "no account named"),
         ] {
-            self.show(&self.globex, &request, status)?;
+            self.report.command(&format!("gatehouse {command}"));
+            let output = lab.person.shell(&format!("gatehouse {command}")).run()?;
+            self.report.result(&output.stderr);
+            ensure!(output.stderr.contains(error), "the broker did not refuse");
         }
-        self.acme.send(&Request::fetch(SHOP))?.with_status(200)?;
         self.report
-            .holds("the broker hides acme's instance and binding from globex");
+            .holds("the broker hides acme's cluster from globex");
 
+        let router = self.service.site.fleet.routers[0].host.v4;
+        lab.person
+            .resolve(&format!("api-{}.{ZONE}", shop.name), router)?;
         let server = format!("--server=https://api-{}.{ZONE}", shop.name);
         self.is_unauthorized(&lab.person, &[&server, "get", "--raw=/api"])?;
         self.report
@@ -202,7 +189,7 @@ impl Demo<'_> {
     fn grow(&mut self, shop: &Bound) -> Result<()> {
         self.report.heading("acme adds a worker");
         let began = Instant::now();
-        self.complete(&self.acme.clone(), &Request::scale(SHOP, 2))?;
+        self.gatehouse(&shop.person, &format!("scale {SHOP} --workers 2"))?;
         self.nodes(&shop.person, 2)?;
         self.report.moment("update", began, "2 workers are Ready");
         Ok(())
@@ -223,7 +210,11 @@ impl Demo<'_> {
             "the route registry never had the cluster"
         );
 
-        self.complete(&self.acme.clone(), &Request::delete(SHOP, CLUSTERED))?;
+        self.gatehouse(
+            &shop.person,
+            &format!("credential create {SHOP} ci --output {OLD_KUBECONFIG}"),
+        )?;
+        self.gatehouse(&shop.person, &format!("delete {SHOP} --yes"))?;
         self.pool()?;
         let leased = self.service.leased(&shop.name)?;
         ensure!(leased.is_empty(), "{leased:?} are still leased");
@@ -253,11 +244,10 @@ impl Demo<'_> {
 
     fn restore(&mut self, shop: &Bound, lab: &Bound) -> Result<()> {
         self.report.heading("acme restores it");
-        let (acme, began) = (self.acme.clone(), Instant::now());
-        let order = Request::order(RESTORED, CLUSTERED, Some(json!({"restore": SHOP})));
-        let name = self.complete(&acme, &order)?.cluster()?;
+        let (person, began) = (shop.person.clone(), Instant::now());
+        self.gatehouse(&person, &format!("undelete {SHOP}"))?;
+        let name = self.service.introduce(&person, SHOP)?;
         ensure!(name == shop.name, "the cluster has another name: {name}");
-        let person = self.bind(&acme, RESTORED, CLUSTERED, &[&name])?;
         self.nodes(&person, 2)?;
         let objects = ["get", "configmap/prices", "secret/till"];
         self.kubectl(&person, &objects)?;
@@ -272,12 +262,15 @@ impl Demo<'_> {
 
         self.report
             .line("with the kubeconfig from before the delete:");
-        self.is_unauthorized(&shop.person, &["get", "--raw=/api"])?;
+        self.is_unauthorized(
+            &person,
+            &["--kubeconfig", OLD_KUBECONFIG, "get", "--raw=/api"],
+        )?;
         self.report.holds("the old kubeconfig no longer works");
         lab.person.kubectl(&["get", "nodes"])?;
         self.report.holds("globex's cluster still responds");
         let seen = "objects and volume restored; the old kubeconfig is rejected";
-        self.report.moment("undelete and bind", began, seen);
+        self.report.moment("undelete", began, seen);
         Ok(())
     }
 
@@ -299,57 +292,13 @@ impl Demo<'_> {
             .inspect(|it| self.report.result(it))
     }
 
-    /// Shows the request only.
-    fn send(&self, tenant: &Tenant, request: &Request) -> Result<Response> {
-        self.report.command(tenant.curl(request).line());
-        tenant.send(request)
-    }
-
-    fn show(&self, tenant: &Tenant, request: &Request, status: u16) -> Result<Response> {
-        let response = self.send(tenant, request)?.with_status(status)?;
-        self.report.result(&format!("{} {status}", response.body));
-        Ok(response)
-    }
-
-    /// Starts an operation, and shows its progress until it has succeeded.
-    fn complete(&mut self, tenant: &Tenant, request: &Request) -> Result<Response> {
-        let (response, began) = (self.send(tenant, request)?, Instant::now());
-        if response.status == 201 {
-            self.report.result("{\"credentials\": ...} 201");
-            return Ok(response);
-        }
-        let response = response.with_status(202)?;
-        self.report.result(&format!("{} 202", response.body));
-        let poll = request.last_operation(&response)?;
-        let report = &*self.report;
-        report.command(&format!(
-            "{}   # repeated; each new description:",
-            tenant.curl(&poll).line()
-        ));
-        self.service.follow(tenant, &poll, |description| {
-            report.result(&format!(
-                "{:>3} s  {description}",
-                began.elapsed().as_secs()
-            ));
-        })?;
-        Ok(response)
-    }
-
-    fn bind(
-        &mut self,
-        tenant: &Tenant,
-        instance: &str,
-        plan: &str,
-        clusters: &[&str],
-    ) -> Result<Person> {
-        self.complete(tenant, &Request::bind(&binding(instance), plan))?;
-        let response = self.send(tenant, &Request::fetch(&binding(instance)))?;
-        let server = response.text("/credentials/server")?;
-        let expires = response.text("/metadata/expires_at")?;
-        self.report.line(&format!(
-            "credentials.kubeconfig is for {server}, and expires at {expires}"
-        ));
-        self.service.holder(instance, &response, clusters)
+    fn gatehouse(&mut self, person: &Person, arguments: &str) -> Result<()> {
+        self.report.command(&format!("gatehouse {arguments}"));
+        let output = self
+            .service
+            .run(person.shell(&format!("gatehouse {arguments} 2>&1")))?;
+        self.report.result(&output.stdout);
+        Ok(())
     }
 
     fn nodes(&self, person: &Person, count: usize) -> Result<()> {
@@ -389,8 +338,4 @@ impl Demo<'_> {
         self.report.result(&status.stdout);
         Ok(())
     }
-}
-
-fn binding(instance: &str) -> String {
-    format!("{instance}/service_bindings/admin")
 }

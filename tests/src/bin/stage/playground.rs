@@ -119,7 +119,7 @@ fn replace_dns(site: &Site, dns: &mut Option<Process>, addresses: &str) -> Resul
 fn write_commands(site: &Site) -> Result<()> {
     let bin = site.home.join(".bin");
     fs::create_dir(&bin)?;
-    for name in ["provisioner", "router", "nodeguard"] {
+    for name in ["gatehouse", "provisioner", "router", "nodeguard"] {
         symlink(program::binary(name)?.canonicalize()?, bin.join(name))?;
     }
     symlink(std::env::current_exe()?, bin.join("stage"))?;
@@ -190,6 +190,7 @@ fn start_shell(site: &Site, socket: &Path) -> Result<Child> {
         .env(SOCKET, socket)
         .envs(site.environment())
         .env("KUBECONFIG", home.join("kubeconfig"))
+        .env("XDG_CONFIG_HOME", home.join("state"))
         .env("KUBECACHEDIR", home.join("state/kubectl"));
     if !site.fleet.routers.is_empty() {
         command.env("SSL_CERT_FILE", &ca).env("CURL_CA_BUNDLE", &ca);

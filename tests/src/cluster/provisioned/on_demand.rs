@@ -20,12 +20,15 @@ use crate::ca::KeyKind;
 use crate::cluster::parts::Release;
 use crate::edge::fleet::door::API_PORT;
 use crate::process::Process;
+use crate::tool::{Output, Tool};
 use crate::{folder, interrupt};
 
 /// The accounts of the broker. Each is a tenant.
 const TENANTS: [&str; 2] = ["acme", "globex"];
-const BROKER: &str = "broker.example.org";
-const PORT: u16 = 8445;
+/// The broker's host name.
+pub const BROKER: &str = "broker.example.org";
+/// Its port.
+pub const PORT: u16 = 8445;
 /// Each poll starts a process, which takes CPU time from the clusters.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -246,6 +249,57 @@ maintenance: {{{maintenance}}}
         folder::write_secret(&file, binding.text("/credentials/kubeconfig")?)?;
         let (site, machine) = (&self.site, &self.site.stranger);
         site.holder(label, file, clusters, Release::Newer, machine)
+    }
+
+    /// A user who has logged in to a tenant's account with `gatehouse`, and has no cluster's name in the hosts file yet.
+    ///
+    /// # Errors
+    /// If the login fails.
+    pub fn user(&self, tenant: &'static str) -> Result<Person> {
+        let (site, machine) = (&self.site, &self.site.stranger);
+        let person = site.holder(tenant, PathBuf::new(), &[], Release::Newer, machine)?;
+        let person = person.at_new_home(&format!("{tenant}-home"))?;
+        self.tenant(tenant).log_in(&person, site.fleet.client.v4)?;
+        Ok(person)
+    }
+
+    /// Makes the API of a user's cluster resolve on the user's machine. Returns the broker's name for the cluster.
+    ///
+    /// # Errors
+    /// If there is no such cluster.
+    pub fn introduce(&self, user: &Person, cluster: &str) -> Result<String> {
+        let shown: Value = serde_json::from_str(
+            &user
+                .shell(&format!("gatehouse show {cluster} --json"))
+                .succeed()?,
+        )?;
+        let id = shown["id"].as_str().context("no ID")?;
+        user.resolve(
+            &format!("api-{id}.{ZONE}"),
+            self.site.fleet.routers[0].host.v4,
+        )?;
+        Ok(id.to_owned())
+    }
+
+    /// Runs a command that must succeed, while the pool reimages hosts.
+    ///
+    /// # Errors
+    /// If it fails.
+    pub fn run(&mut self, command: Tool) -> Result<Output> {
+        let line = command.line().to_owned();
+        let running = thread::spawn(|| command.run());
+        self.until(&line, |_| Ok(running.is_finished().then_some(())))?;
+        let output = running
+            .join()
+            .ok()
+            .context("the command's thread has panicked")??;
+        ensure!(
+            output.status.success(),
+            "{line}: {}{}",
+            output.stdout,
+            output.stderr
+        );
+        Ok(output)
     }
 
     /// A cluster's backups, oldest first. The last may still be unverified.

@@ -1,19 +1,20 @@
 //! People who use a cluster from outside: kubectl and curl, which find the router under the cluster's public names.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::{Site, ZONE};
+use super::{PATIENCE, Site, ZONE};
 use crate::cluster::parts::{Parts, Release};
 use crate::cluster::wait;
-use crate::folder;
 use crate::hosts::namespace::{Host, Namespace};
 use crate::process::Process;
 use crate::tool::{Output, Tool};
+use crate::{folder, program};
 
 /// Executes a program for which names lead where a file says. The file system of everybody else stays as it is.
 const WITH_NAMES: &str = r#"mount --bind "$1" /etc/hosts; shift; exec "$@""#;
@@ -153,14 +154,63 @@ impl Person {
     /// If it cannot be run.
     pub fn run(&self, client: &std::path::Path, arguments: &[&str], input: &str) -> Result<Output> {
         let client = client.to_str().context("a path that is no UTF-8")?;
+        self.tool(client, arguments).input(input).run()
+    }
+
+    /// The same person with an empty home directory, in whose `bin` are `gatehouse` and `kubectl`.
+    ///
+    /// # Errors
+    /// If the directory exists, or `gatehouse` is not built.
+    pub fn at_new_home(&self, label: &str) -> Result<Self> {
+        let home = self.home.join(label);
+        std::fs::create_dir_all(home.join("bin"))?;
+        symlink(program::binary("gatehouse")?, home.join("bin/gatehouse"))?;
+        symlink(&self.kubectl, home.join("bin/kubectl"))?;
+        std::fs::copy(&self.hosts, home.join("hosts"))?;
+        std::fs::copy(&self.ca, home.join("ca.pem"))?;
+        Ok(Self {
+            kubeconfig: home.join("kubeconfig"),
+            hosts: home.join("hosts"),
+            home,
+            ..self.clone()
+        })
+    }
+
+    /// The home directory.
+    #[must_use]
+    pub fn home(&self) -> &Path {
+        &self.home
+    }
+
+    /// Makes a name resolve on this person's machine.
+    ///
+    /// # Errors
+    /// If the hosts file cannot be written.
+    pub fn resolve(&self, name: &str, address: IpAddr) -> Result<()> {
+        let known = std::fs::read_to_string(&self.hosts)?;
+        folder::write(&self.hosts, format!("{known}{address} {name}\n"))
+    }
+
+    /// A shell script in the home directory, which may take as long as an order.
+    pub fn shell(&self, script: &str) -> Tool {
+        self.tool("sh", &["-ec", script]).patience(PATIENCE)
+    }
+
+    fn tool(&self, client: &str, arguments: &[&str]) -> Tool {
+        let path = format!(
+            "{}/bin:{}",
+            self.home.display(),
+            std::env::var("PATH").unwrap_or_default()
+        );
         Tool::new("unshare")
             .args(self.line(client, arguments))
+            .environment("PATH", &path)
+            .environment("XDG_CONFIG_HOME", "")
+            .environment("NO_PROXY", "*")
             .environment("KUBECONFIG", &self.kubeconfig.to_string_lossy())
             .environment("HOME", &self.home.to_string_lossy())
             .namespace(Some(&self.namespace))
             .folder(&self.home)
-            .input(input)
-            .run()
     }
 
     /// The same, and insists that it succeeds; gives its standard output.

@@ -7,7 +7,7 @@ use harness::bench::statistics::{Spread, shown};
 use harness::cluster::provisioned::ClusterPlan;
 use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
 
-use super::{SINGLE, binding, with_broker};
+use super::{SINGLE, with_broker};
 use crate::report::Report;
 
 /// Both sides use this host, reinstalled each time. `Site::write_cluster` expects the name.
@@ -60,8 +60,9 @@ fn order(service: &mut OnDemand, instance: &str, report: &Report) -> Result<f64>
     let order = Request::order(instance, SINGLE, None);
     let cluster = service.complete(&tenant, &order)?.cluster()?;
     let created = began.elapsed().as_secs_f64();
-    service.complete(&tenant, &Request::bind(&binding(instance), SINGLE))?;
-    let response = tenant.send(&Request::fetch(&binding(instance)))?;
+    let binding = format!("{instance}/service_bindings/admin");
+    service.complete(&tenant, &Request::bind(&binding, SINGLE))?;
+    let response = tenant.send(&Request::fetch(&binding))?;
     let bound = began.elapsed().as_secs_f64();
     let person = service.holder(instance, &response, &[&cluster])?;
     person.kubectl(&["get", "nodes"])?;

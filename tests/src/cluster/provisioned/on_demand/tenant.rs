@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use crate::cluster::provisioned::Person;
 use crate::folder;
 use crate::hosts::namespace::Namespace;
 use crate::tool::Tool;
@@ -65,6 +66,24 @@ write-out = " %{{http_code}}\n"
 "#
         );
         folder::write(&self.curlrc(), config)
+    }
+
+    /// Gives `person` the file `password`, and logs in with `gatehouse`. `address` is the broker's.
+    ///
+    /// # Errors
+    /// If the login fails.
+    pub fn log_in(&self, person: &Person, address: IpAddr) -> Result<()> {
+        let Self { name, broker, .. } = self;
+        let netrc = std::fs::read_to_string(self.home.join(format!("{name}.netrc")))?;
+        folder::write_secret(
+            &person.home().join("password"),
+            netrc.rsplit(' ').next().unwrap_or_default(),
+        )?;
+        person.resolve(broker.split(':').next().unwrap_or_default(), address)?;
+        let login = format!(
+            "gatehouse login {broker} --ca ca.pem --account {name} --password-stdin <password"
+        );
+        person.shell(&login).succeed().map(drop)
     }
 
     /// The file with the options of all its requests.
