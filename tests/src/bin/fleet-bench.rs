@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use harness::broker::{Broker, Verb};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const SIZES: [usize; 3] = [100, 500, 1000];
 /// The default quota.
 const CLUSTERS_PER_TENANT: usize = 5;
 const POLLERS: u32 = 4;
 const POLL_EVERY: Duration = Duration::from_millis(20);
+const LISTS: usize = 500;
 const MIN_SWEEPS: usize = 3;
 const MIN_DURATION: Duration = Duration::from_secs(10);
 
@@ -51,7 +52,38 @@ fn main() -> Result<()> {
             memory as f64 / f64::from(1 << 20),
         );
     }
+    list(&broker);
     Ok(())
+}
+
+/// The tenant API's list during the sweeps: of a tenant with the default quota, and of the account that has all other clusters.
+fn list(broker: &Broker) {
+    let tenant = broker.log_in("acme");
+    for number in 0..CLUSTERS_PER_TENANT {
+        let path = format!("accounts/acme/clusters/c{number}");
+        tenant.call("PUT", &path, &json!({})).expect(200);
+    }
+    println!("\n| Clusters in the list | Requests | p50 | p99 | Maximum |\n|---|---|---|---|---|");
+    for account in ["acme", "platform"] {
+        let (api, path) = (
+            broker.log_in(account),
+            format!("accounts/{account}/clusters"),
+        );
+        let listed = api.call("GET", &path, &Value::Null).expect(200)["clusters"]
+            .as_array()
+            .map_or(0, Vec::len);
+        let time = |_| {
+            thread::sleep(POLL_EVERY);
+            let began = Instant::now();
+            let response = api.exchange("GET", &format!("/v1/{path}"), "");
+            assert!(response.is_ok_and(|it| it.status == 200));
+            began.elapsed().as_secs_f64() * 1e3
+        };
+        let mut times = Vec::from_iter((0..LISTS).map(time));
+        times.sort_by(f64::total_cmp);
+        let [p50, p99, most] = [50, 99, 100].map(|it| times[((LISTS - 1) * it).div_ceil(100)]);
+        println!("| {listed} | {LISTS} | {p50:.1} ms | {p99:.1} ms | {most:.1} ms |");
+    }
 }
 
 fn create(broker: &Broker, numbers: std::ops::Range<usize>) {

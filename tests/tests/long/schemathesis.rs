@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use harness::broker::{Broker, Verb};
 use harness::ca::KeyKind;
 use harness::edge::Edge;
 use harness::edge::router;
 use harness::tool::Tool;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// What is asked per call and phase, at most.
 const EXAMPLES: &str = "25";
@@ -163,6 +164,54 @@ fn it_keeps_what_its_document_promises() {
     }
     assert!(!log.contains(token), "no token in the log");
     router.terminate();
+}
+
+#[test]
+fn the_tenant_api_has_no_server_error_and_keeps_to_its_description() {
+    let broker = Broker::start(json!({"quota": {"clusters": 50, "hosts": 200}}));
+    let _provider = broker.with_provider(&broker.address().to_string(), "1h");
+    let (user, shop) = (broker.log_in("acme"), "accounts/acme/clusters/shop");
+    user.call("PUT", shop, &json!({})).expect(200);
+    user.reaches(shop, "healthy");
+    harness::folder::write(&broker.directory().join("ca.pem"), broker.ca.pem()).unwrap();
+    // Most generated names lead nowhere, so a second run keeps to the cluster that exists.
+    let account = "[parameters]\naccount = 'acme'\n";
+    for (parameters, skipped) in [
+        (
+            format!("{account}name = 'shop'\n"),
+            "delete_cluster|log_out",
+        ),
+        (account.to_owned(), "log_out"),
+    ] {
+        harness::folder::write(&broker.directory().join("schemathesis.toml"), parameters).unwrap();
+        let output = Tool::new(&std::env::var("GATEHOUSE_SCHEMATHESIS").unwrap())
+            .args(["run", &format!("https://{}/v1/openapi.json", broker.address())])
+            .args(["--header", user.headers.lines().last().unwrap(), "--tls-verify", "ca.pem"])
+            .args(["--max-examples", EXAMPLES, "--seed", "20270101", "--no-color", "--workers", "1"])
+            .args(["--exclude-operation-id-regex", skipped])
+            .args(["--checks", "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"])
+            .environment("PYTHONDONTWRITEBYTECODE", "1")
+            .environment("HOME", &broker.directory().to_string_lossy())
+            .folder(broker.directory())
+            .patience(std::time::Duration::from_secs(900))
+            .run()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}\n{}",
+            output.stdout,
+            output.stderr
+        );
+        println!(
+            "{}",
+            output
+                .stdout
+                .lines()
+                .find(|it| it.contains(" generated, "))
+                .unwrap()
+        );
+    }
+    assert!(broker.world.state().count(Verb::Grant, "") > 1);
 }
 
 /// How many sequences of calls went well in the stateful phase; 0 if there was none.
