@@ -46,6 +46,26 @@ impl Browser {
         namespace.run(|| Self::launch(Some(namespace), &flags, 800, 600))
     }
 
+    /// The same with Chromium's own `rules` for names, such as `MAP *.example 127.0.0.1, EXCLUDE 127.*`, and a desktop's window.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn resolving(namespace: Option<&Namespace>, rules: &str) -> Result<Self> {
+        let names = format!("--host-resolver-rules={rules}, MAP * ~NOTFOUND");
+        let launch = || {
+            Self::launch(
+                namespace,
+                &[&names, "--ignore-certificate-errors"],
+                1200,
+                800,
+            )
+        };
+        match namespace {
+            Some(namespace) => namespace.run(launch),
+            None => launch(),
+        }
+    }
+
     /// Starts it with `name` resolving to `address`, and trusting the key of the certificate in this file, also for HTTP/3.
     ///
     /// # Errors
@@ -176,13 +196,14 @@ impl Browser {
         .with_context(|| format!("it has {text}; errors: {:?}", self.errors()))
     }
 
-    /// Presses a key: a character, `Tab` or `Enter`.
+    /// Presses a key: a character, `Tab`, `Enter` or `Escape`.
     ///
     /// # Errors
     /// As [`Self::call`].
     pub fn press(&mut self, key: &str) -> Result<()> {
         let (code, text) = match key {
             "Tab" => (9, ""),
+            "Escape" => (27, ""),
             "Enter" => (13, "\r"),
             character => (0, character),
         };

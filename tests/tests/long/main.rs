@@ -13,6 +13,7 @@ mod certificates;
 mod changes;
 mod checkov;
 mod chromium;
+mod console;
 mod database;
 mod day;
 mod dns_hook;

@@ -1,0 +1,201 @@
+//! A person's whole way through the console, with a real cluster, a real router and a real OIDC provider. Needs root.
+
+use std::fs;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use harness::clients::browser::Browser;
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::objects::{ingress, stateful, web};
+use harness::cluster::provisioned::on_demand::{BROKER, OnDemand, PORT, Settings};
+use harness::cluster::provisioned::{Person, ZONE};
+use harness::cluster::wait;
+use harness::servers::glewlwyd::Glewlwyd;
+use serde_json::json;
+
+use super::tab::Tab;
+use crate::broker_volumes::edit;
+use crate::self_service::{DOMAIN, create_record, start_ca};
+
+const RECHECK: Duration = Duration::from_secs(5);
+
+#[test]
+fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
+    let bundle = Bundle::current().unwrap();
+    let settings = Settings {
+        backups: "undelete_within: 7d",
+        maintenance: "check_every: 10s",
+    };
+    let mut service = OnDemand::start("console", &["h1"], bundle.folder(), settings).unwrap();
+    let (pebble, host) = (start_ca(&mut service), format!("{BROKER}:{PORT}"));
+    let provider = add_provider(&mut service, &host);
+    let rules = format!(
+        "MAP {BROKER} {}, EXCLUDE 10.*",
+        service.site.fleet.client.v4
+    );
+    let namespace = service.site.stranger.namespace.clone();
+    let mut tab = Tab::new(
+        Browser::resolving(Some(&namespace), &rules).unwrap(),
+        Duration::from_mins(4),
+    );
+
+    tab.open(&format!("https://{host}/"));
+    tab.shows("h1", "Log in");
+    tab.inspect("login");
+    tab.log_in_as("ann");
+    tab.press("Create cluster");
+    tab.fill("name", "shop");
+    tab.press("Create cluster");
+    reaches(&mut service, &mut tab, "healthy");
+
+    tab.press("Connect");
+    tab.inspect("dialog-connect");
+    tab.confirm("Download kubeconfig");
+    let user = service.user("acme").unwrap();
+    fs::write(
+        user.home().join("kubeconfig"),
+        tab.downloaded("shop.kubeconfig"),
+    )
+    .unwrap();
+    let id = service.introduce(&user, "shop").unwrap();
+    log_in_client(&mut tab, &user);
+    assert!(user.kubectl(&["get", "nodes"]).unwrap().contains(" Ready "));
+
+    let app = format!("shop-apps-{id}.{ZONE}");
+    service.site.load_shop(&["h1"]).unwrap();
+    user.resolve(&app, service.site.fleet.routers[0].host.v4)
+        .unwrap();
+    for object in [
+        web("shop", 1),
+        ingress(&app, "shop"),
+        stateful("ledger", "web", "64Mi"),
+    ] {
+        user.kubectl_with(&["apply", "-f", "-"], &object).unwrap();
+    }
+    user.in_pod("ledger-0", "echo 2 teas >/data/sales").unwrap();
+    wait::until_true("the shop", || {
+        user.get(&format!("https://{app}/"))
+            .unwrap()
+            .ends_with(" 200")
+    })
+    .unwrap();
+    user.shell(&format!(
+        "curl -sf --cacert ca.pem 'https://{app}/?[1-2000]' >/dev/null"
+    ))
+    .succeed()
+    .unwrap();
+
+    tab.press("Add domain");
+    tab.fill("domain", DOMAIN);
+    tab.confirm("Add");
+    tab.shows("#domains", &format!("{DOMAIN} CNAME api-{id}.{ZONE}"));
+    tab.shows(
+        "#domains",
+        &format!("_gatehouse.{DOMAIN} TXT gatehouse-cluster="),
+    );
+    tab.press("Back up now");
+    tab.confirm("Back up");
+    tab.shows("#history", "The volumes are backed up");
+    user.in_pod("ledger-0", "echo lost >/data/sales").unwrap();
+    tab.press("Restore");
+    tab.inspect("dialog-restore");
+    tab.confirm("Restore");
+    tab.shows("#history", "The volumes are restored");
+    assert_eq!(
+        user.in_pod("ledger-0", "cat /data/sales").unwrap(),
+        "2 teas"
+    );
+    reaches(&mut service, &mut tab, "healthy");
+    tab.shows("#traffic", "p95");
+    tab.inspect("cluster");
+    let total = "fetch('/v1/accounts/acme/clusters/shop/traffic?range=day', {headers: {Authorization: `Bearer ${localStorage.session}`}})
+        .then((it) => it.json()).then((it) => it.points.some((it) => it.requests > 2 && it.mean_latency > 0))";
+    assert_eq!(
+        tab.run(total),
+        true,
+        "2,000 requests within a quarter of an hour"
+    );
+
+    let records = tab
+        .run("[...document.querySelectorAll('#domains pre')].map((it) => it.innerText).join(' ')");
+    create_record(&service, &pebble, records.as_str().unwrap());
+    tab.shows("#domains .badge", "ready");
+
+    tab.press("Delete");
+    tab.fill("confirm", "shop");
+    tab.confirm("Delete");
+    reaches(&mut service, &mut tab, "deleted");
+    tab.inspect("cluster-deleted");
+    tab.press("Undelete");
+    tab.inspect("dialog-undelete");
+    tab.confirm("Undelete");
+    reaches(&mut service, &mut tab, "healthy");
+    service.site.load_shop(&["h1"]).unwrap();
+    // The token from before the delete is revoked, and kubectl may still have it.
+    user.shell("gatehouse use shop").succeed().unwrap();
+    assert_eq!(
+        user.in_pod("ledger-0", "cat /data/sales").unwrap(),
+        "2 teas"
+    );
+    tab.press("← Clusters");
+    tab.shows("td", "healthy");
+    tab.inspect("list");
+
+    provider.remove_user("ann").unwrap();
+    let removed = Instant::now();
+    tab.shows(".alert", "Your session has ended");
+    println!(
+        "the console ended {:?} after the removal, with recheck_after {RECHECK:?}",
+        removed.elapsed()
+    );
+    let renewal = user
+        .shell("rm .config/gatehouse/tokens.json; kubectl get nodes")
+        .run()
+        .unwrap();
+    assert!(
+        renewal.stderr.contains("your session has ended"),
+        "{renewal:?}"
+    );
+    tab.has_no_errors();
+}
+
+fn add_provider(service: &mut OnDemand, host: &str) -> Glewlwyd {
+    let machine = service.site.fleet.network.host("login").unwrap();
+    let provider = Glewlwyd::start(&machine, &service.site.fleet.ca).unwrap();
+    let mut oidc = provider.register(host, &service.site.home).unwrap();
+    oidc["recheck_after"] = json!(format!("{}s", RECHECK.as_secs()));
+    provider.set_user("ann", &["everyone", "admins"]).unwrap();
+    let section = format!("oidc: {oidc}\naccounts: [{{\"admins\": [admins], ");
+    edit(service, "broker.yaml", "accounts: [{", &section);
+    provider
+}
+
+/// Replaces the user's session by the person's. The browser is logged in at the provider already.
+fn log_in_client(tab: &mut Tab, user: &Person) {
+    let page = tab.run("location.href");
+    let opener = r#"printf '#!/bin/sh\necho "$1" >url.new; mv url.new url' >bin/xdg-open; chmod +x bin/xdg-open"#;
+    let login = user.shell(&format!("{opener}; gatehouse login"));
+    let login = thread::spawn(|| login.succeed());
+    let url = wait::until_ok("the login page", || {
+        Ok(fs::read_to_string(user.home().join("url"))?)
+    })
+    .unwrap();
+    tab.open(url.trim());
+    tab.press("Continue");
+    tab.shows("body", "Return to your terminal");
+    assert!(
+        login
+            .join()
+            .unwrap()
+            .unwrap()
+            .contains("as ann@example.org")
+    );
+    tab.open(page.as_str().unwrap());
+}
+
+fn reaches(service: &mut OnDemand, tab: &mut Tab, state: &str) {
+    let expression = "document.querySelector('#state')?.innerText";
+    service
+        .until(state, |_| Ok((tab.run(expression) == state).then_some(())))
+        .unwrap();
+}
