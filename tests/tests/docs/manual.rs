@@ -143,7 +143,7 @@ fn commands(page: &str) -> impl Iterator<Item = Vec<String>> {
 
 #[test]
 fn every_command_is_known() {
-    let programs = ["router", "nodeguard", "provisioner"];
+    let programs = ["gatehouse", "router", "nodeguard", "provisioner"];
     let programs = programs.map(|it| (it, program::binary(it).unwrap()));
     let programs = BTreeMap::from(programs);
     let mut count = 0;

@@ -76,7 +76,7 @@ fn every_command_quoted_in_running_text_exists() {
     let quotes = BTreeSet::from_iter(lines.flat_map(|it| it.split('`').skip(1).step_by(2)));
     let commands = quotes.iter().filter_map(|it| it.split_once(' '));
     let mut commands = Vec::from_iter(
-        commands.filter(|it| ["router", "nodeguard", "provisioner"].contains(&it.0)),
+        commands.filter(|it| ["gatehouse", "router", "nodeguard", "provisioner"].contains(&it.0)),
     );
     assert!(commands.len() > 50, "{commands:?}");
     commands.retain(|(name, arguments)| {

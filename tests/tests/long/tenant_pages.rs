@@ -2,6 +2,8 @@
 //!
 //! Only placeholders are replaced. The images are stand-ins, and `cf` is a double (`tenant_pages.sh`).
 
+mod client;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::thread;
@@ -89,10 +91,10 @@ fn snippets(page: &str) -> Vec<String> {
 impl Session {
     fn new(service: OnDemand, pebble: &Pebble) -> Self {
         let pages = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tenant")).unwrap();
-        // The scenario `load_balancers` runs that page's commands.
+        // The scenario `load_balancers` and the module `client` run these pages' commands.
         let pages = pages
             .map(|it| it.unwrap().path())
-            .filter(|it| !it.ends_with("load-balancers.md"));
+            .filter(|it| !it.ends_with("load-balancers.md") && !it.ends_with("client.md"));
         let pages = pages.map(|it| fs::read_to_string(it).unwrap());
         let snippets = BTreeSet::from_iter(pages.flat_map(|it| snippets(&it)));
         let site = &service.site;

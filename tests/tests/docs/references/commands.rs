@@ -7,7 +7,7 @@ use harness::tool::Tool;
 
 #[test]
 fn every_command_is_listed() {
-    let page = ["provisioner", "router", "nodeguard"]
+    let page = ["gatehouse", "provisioner", "router", "nodeguard"]
         .map(|name| sections(&program::binary(name).unwrap(), &[name], &[]));
     super::assert_page_ends_with("docs/reference/commands.md", &page.concat());
 }

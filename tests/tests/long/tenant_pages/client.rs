@@ -1,0 +1,56 @@
+//! The blocks of `docs/tenant/client.md`, in their order, typed on a terminal.
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::objects::stateful;
+use harness::cluster::provisioned::on_demand::{BROKER, OnDemand, PORT, Settings};
+
+const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
+
+#[test]
+fn every_command_of_the_client_works_as_written() {
+    let bundle = Bundle::current().unwrap();
+    let mut service =
+        OnDemand::start("client", &HOSTS, bundle.folder(), Settings::default()).unwrap();
+    let user = service.user("acme").unwrap();
+    let page = include_str!("../../../../docs/tenant/client.md")
+        .replace("broker.k8s.example.org", &format!("{BROKER}:{PORT}"));
+    let blocks = page
+        .split("\n```")
+        .skip(1)
+        .step_by(2)
+        .filter_map(|it| it.strip_prefix("sh\n"));
+    let mut transcript = String::new();
+    for line in blocks.flat_map(str::lines) {
+        let answers = match Vec::from_iter(line.split(' '))[..] {
+            ["gatehouse", "login", ..] => "echo acme; while cat password",
+            ["gatehouse", "delete", ..] => "while echo shop",
+            _ => "while echo yes",
+        };
+        std::fs::write(user.home().join("line"), line).unwrap();
+        let typed = user.shell(&format!(
+            "{{ {answers}; do sleep 1; done; }} | script -qec 'sh line' /dev/null"
+        ));
+        let printed = service.run(typed).unwrap().stdout.replace("yes\r\n", "");
+        println!("$ {line}\n{printed}");
+        transcript += &printed;
+        if line.starts_with("gatehouse create") {
+            let id = service.introduce(&user, "shop").unwrap();
+            for host in service.leased(&id).unwrap() {
+                // A master has no container runtime.
+                let _ = service.site.load_shop(&[&host]);
+            }
+            user.kubectl_with(&["apply", "-f", "-"], &stateful("db", "web", "64Mi"))
+                .unwrap();
+            user.in_pod("db-0", "echo 1 >/data/row").unwrap();
+        }
+    }
+    for text in [
+        "worker-3",
+        "gatehouse-cluster=",
+        "The volumes are restored",
+        "brings it back",
+    ] {
+        assert!(transcript.contains(text), "{text}");
+    }
+    assert!(user.kubectl(&["get", "pvc"]).unwrap().contains("data-copy"));
+}
