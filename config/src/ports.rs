@@ -27,6 +27,8 @@ pub const SCHEDULER: u16 = 10259;
 pub const KUBELET: u16 = 10250;
 /// kube-proxy's health.
 pub const KUBE_PROXY: u16 = 10256;
+/// The ports that Kubernetes assigns to Services of type NodePort.
+pub const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 /// The ingress' NodePort for plain HTTP.
 pub const INGRESS_HTTP: u16 = 31380;
 /// The ingress' NodePort for HTTPS.

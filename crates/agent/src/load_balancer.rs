@@ -193,8 +193,7 @@ async fn record(
     }
     let mut message = format!("Connect to {}", addresses.join(", "));
     if service.wish.as_ref().is_ok_and(|it| it.allow.is_empty()) {
-        message +=
-            ". NetworkPolicies do not keep clients out: set loadBalancerSourceRanges for that";
+        message += ". To admit only some clients, set loadBalancerSourceRanges: a NetworkPolicy cannot tell them apart";
     }
     report(client, object, "Normal", &message).await
 }

@@ -5,13 +5,12 @@
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use certificates::pem;
-use config::ports::TCP_RELAY;
+use config::ports::{NODE_PORTS, TCP_RELAY};
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use socket2::{SockRef, TcpKeepalive};
@@ -28,8 +27,6 @@ pub const IDENTITY: &str = "/etc/kubernetes/pki/tcp-relay";
 pub const ROUTER_CA: &str = "/etc/gatehouse/router-ca.pem";
 /// What follows the first label of a server name.
 pub const DOMAIN: &str = ".tcp.gatehouse.internal";
-/// A worker without a default route cannot reach cluster IPs, but it reaches its own NodePorts.
-const NODE_PORTS: RangeInclusive<u16> = 30000..=32767;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// kube-proxy sends connections to a dead worker's pods for almost a minute, and picks again for each attempt.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -48,6 +45,7 @@ pub struct RelayArgs {
 /// Where a connection goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Destination {
+    /// A worker without a default route cannot reach cluster IPs, but it reaches its own NodePorts.
     pub node_port: u16,
     /// Whether the Service gets the router's PROXY protocol header.
     pub proxy_protocol: bool,

@@ -156,7 +156,7 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
         {
             (ruling.allowed, ruling.reason) = (
                 true,
-                "a pod and its node always reach each other".to_owned(),
+                "a pod and its node always reach each other, except through a NodePort".to_owned(),
             );
         }
         explanation.passes &= rulings.iter().all(|it| it.allowed);

@@ -94,11 +94,7 @@ impl<'a> Program<'a> {
             Match::OpenedTo { protocol, set } => {
                 self.meta(nft::META_L4PROTO, FIRST);
                 self.equals(&[protocol.number()]);
-                self.push("ct", |data| {
-                    data.number(nft::CT_DREG, FIRST);
-                    data.number(nft::CT_KEY, nft::CT_PROTO_DST);
-                    data.raw(nft::CT_OF_DIRECTION, &[0]);
-                });
+                self.original_port();
                 self.look_up(set);
             }
             Match::Answer => self.ct_is(nft::CT_DIRECTION, &[nft::CT_REPLY]),
@@ -171,6 +167,15 @@ impl<'a> Program<'a> {
         self.push("ct", |data| {
             data.number(nft::CT_DREG, FIRST);
             data.number(nft::CT_KEY, key);
+        });
+    }
+
+    /// Loads the destination port from before DNAT.
+    pub(super) fn original_port(&mut self) {
+        self.push("ct", |data| {
+            data.number(nft::CT_DREG, FIRST);
+            data.number(nft::CT_KEY, nft::CT_PROTO_DST);
+            data.raw(nft::CT_OF_DIRECTION, &[0]);
         });
     }
 

@@ -153,7 +153,11 @@ impl PodTable {
     }
 
     fn used(&self) -> HashSet<usize> {
-        self.chains.values().copied().collect()
+        self.chains
+            .values()
+            .copied()
+            .chain([messages::NODE_PORT_CHAIN])
+            .collect()
     }
 
     fn listed_chains(&mut self) -> Result<Vec<usize>, NftError> {

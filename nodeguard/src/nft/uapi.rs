@@ -99,6 +99,7 @@ pub(super) mod chain {
     pub(crate) const INPUT: u32 = 1;
     pub(crate) const FORWARD: u32 = 2;
     pub(crate) const OUTPUT: u32 = 3;
+    pub(crate) const POSTROUTING: u32 = 4;
     /// `NF_ACCEPT`.
     pub(crate) const POLICY_ACCEPT: u32 = 1;
 }
@@ -238,6 +239,7 @@ pub(super) mod expression {
     /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
     pub(crate) const CT_RELATED: u32 = 4;
     pub(crate) const CT_ESTABLISHED: u32 = 2;
+    pub(crate) const CT_NEW: u32 = 8;
     pub(crate) const CT_ORIGINAL: u8 = 0;
     pub(crate) const CT_SREG: u16 = 4;
     pub(crate) const CT_LABELS: u32 = 13;

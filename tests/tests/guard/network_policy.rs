@@ -1,8 +1,9 @@
 //! NetworkPolicies in the kernel, against the reference implementation.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
 
 use harness::guard::pod_network::{NODE, PodNetwork, is_local, snapshot};
+use harness::tool::Tool;
 use nodeguard::network_policy::{Connection, Snapshot, compile, judge};
 use nodeguard::nft::Ownership;
 use nodeguard::nft::pod_table::PodTable;
@@ -154,11 +155,57 @@ fn the_kernel_agrees_with_the_reference_across_updates_and_restarts() {
                     .unwrap()
                     .matches("chain ")
                     .count(),
-                trees.switches.len() + 1
+                trees.switches.len() + 2
             );
         }
     }
     assert!((6_000..24_000).contains(&allowed), "{allowed} of 30,000");
+}
+
+#[test]
+fn a_policy_applies_to_the_nodes_own_connections_only_through_a_node_port() {
+    let network = PodNetwork::new().unwrap();
+    let nat = "table ip proxy { chain out { type nat hook output priority -100; udp dport { 53, 30000, 32767 } dnat to 10.244.0.2:80; }; }";
+    network.nft(nat).unwrap();
+    let address = Tool::new("ip").args(["address", "add", "192.0.2.1/32", "dev", "eth0"]);
+    address.namespace(Some(&network.node)).succeed().unwrap();
+    let pods = [
+        json!({"metadata": {"namespace": "a", "name": "db"}, "spec": {"nodeName": NODE, "containers": []}, "status": {"podIP": "10.244.0.2"}}),
+    ];
+    let mut table = open(&network, Ownership::Never);
+    for (rules, expected) in [
+        (json!([]), [true, true, false, false]),
+        (
+            json!([{"ports": [{"port": 80, "protocol": "UDP"}]}]),
+            [true; 4],
+        ),
+    ] {
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
+        let policies = [json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec})];
+        table
+            .apply(&compile(&snapshot(&[], &pods, &policies).unwrap()).unwrap())
+            .unwrap();
+        table.collect_garbage().unwrap();
+        // Sending a packet that a local hook drops fails.
+        let passes = |to: &str| {
+            network.node.run(|| {
+                UdpSocket::bind("0.0.0.0:0")
+                    .unwrap()
+                    .send_to(b"x", to)
+                    .is_ok()
+            })
+        };
+        assert_eq!(
+            [
+                "10.244.0.2:80",
+                "10.96.0.10:53",
+                "192.0.2.1:30000",
+                "192.0.2.1:32767"
+            ]
+            .map(passes),
+            expected
+        );
+    }
 }
 
 #[test]
@@ -169,6 +216,7 @@ fn flushed_rules_are_restored_and_outlive_their_process() {
         "flush ruleset",
         "flush table inet nodeguard-pods",
         "insert rule inet nodeguard-pods forward accept",
+        "flush chain inet nodeguard-pods s0",
         "flush ruleset",
     ] {
         network.nft(damage).unwrap();

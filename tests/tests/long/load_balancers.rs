@@ -72,6 +72,7 @@ fn kubectl_expose_publishes_a_database_on_a_port_that_only_its_tenant_has() {
     let mut checks = Checks::default();
     checks.run(|| another_tenant_gets_another_port(&scene));
     checks.run(|| source_ranges_apply(&scene));
+    checks.run(|| a_network_policy_applies(&scene));
     checks.run(|| a_worker_may_stop_relaying(&scene));
     checks.run(|| the_database_is_published_by_name(&scene));
     checks.run(|| the_port_follows_the_workers(&scene));
@@ -155,6 +156,23 @@ fn source_ranges_apply(scene: &Scene) {
         let patch = json!({"spec": {"loadBalancerSourceRanges": [range]}});
         kubectl(&scene.acme, &format!("patch service db -p={patch}"));
         wait::until_true(&range, || scene.reaches_database("", scene.port) == is_open).unwrap();
+    }
+}
+
+fn a_network_policy_applies(scene: &Scene) {
+    for (rules, is_open) in [
+        (json!([]), false),
+        (json!([{"ports": [{"port": 5432}]}]), true),
+    ] {
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "db"}, "spec": spec});
+        scene
+            .acme
+            .kubectl_with(&["apply", "-f", "-"], &policy.to_string())
+            .unwrap();
+        // Either worker may relay a connection.
+        let holds = || (0..4).all(|_| scene.reaches_database("", scene.port) == is_open);
+        wait::until_true("the policy", holds).unwrap();
     }
 }
 

@@ -1,7 +1,5 @@
 //! `networks`.
 
-use std::ops::RangeInclusive;
-
 use serde_json::json;
 
 use crate::cluster::{NetworkBackend, Networks, ProxyMode};
@@ -15,9 +13,6 @@ use crate::roles::Role;
 
 /// Every flannel node gets a /24 of the pod network; more than the largest plan needs must fit.
 const WIDEST_POD_PREFIX: u8 = 20;
-
-/// The ports that Kubernetes assigns to Services of type NodePort.
-const NODE_PORTS: RangeInclusive<u64> = 30_000..=32_767;
 
 /// `networks:` with the places of its ranges.
 pub(super) struct ReadNetworks {
@@ -61,7 +56,7 @@ impl Mapping for ReadNetworks {
             json!(ports::FLANNEL_VXLAN),
         );
         if let Some(port) = &vxlan_port
-            && (NODE_PORTS.contains(&port.value)
+            && (u16::try_from(port.value).is_ok_and(|it| ports::NODE_PORTS.contains(&it))
                 || ports::of(Role::Single).any(|it| u64::from(it.port) == port.value))
         {
             let message = format!("port {} is reserved for Kubernetes", port.value);

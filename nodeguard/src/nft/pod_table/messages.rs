@@ -1,6 +1,7 @@
 //! Decision trees as netlink messages. Pure.
 
 use config::pod_network::BRIDGE;
+use config::ports::NODE_PORTS;
 
 use super::TABLE;
 use crate::decision::{Case, Decision, Key, Switch};
@@ -11,9 +12,12 @@ use crate::nft::message::Batch;
 use crate::nft::uapi::{chain, element, expression as nft, flag, message, rule, set, table};
 use crate::ruleset::{Field, KeyPart};
 
-pub(super) const BASE_RULES: usize = 3;
+pub(super) const BASE_RULES: usize = 4;
 const BASE: &str = "forward";
-/// After kube-proxy's filters, which reject connections to a Service without endpoints.
+/// The number of the base chain for NodePorts. No switch has it. An older release deletes a numbered chain that it does not use,
+/// so a rollback leaves no stale rule.
+pub(super) const NODE_PORT_CHAIN: usize = 0;
+/// After kube-proxy's filters, which reject connections to a Service without endpoints, and before its SNAT.
 const PRIORITY: i32 = 10;
 /// A switch with up to this many cases gets a rule for each. The kernel finds a map's name by linear search.
 const MAX_INLINE_CASES: usize = 3;
@@ -29,20 +33,25 @@ pub(super) fn number(name: &str) -> Option<usize> {
     name.strip_prefix('s')?.parse().ok()
 }
 
-/// Creates the table and its base chain, or takes them over.
+/// Creates the table and its base chains, or takes them over.
 pub(super) fn table(batch: &mut Batch, flags: u32) {
     push(batch, message::NEWTABLE, flag::CREATE, |it| {
         it.number(table::FLAGS, flags)
     });
-    push(batch, message::NEWCHAIN, flag::CREATE, |it| {
-        it.text(chain::NAME, BASE);
-        it.text(chain::TYPE, "filter");
-        it.number(chain::POLICY, chain::POLICY_ACCEPT);
-        it.nest(chain::HOOK, |hook| {
-            hook.number(chain::HOOK_NUMBER, chain::FORWARD);
-            hook.raw(chain::HOOK_PRIORITY, &PRIORITY.to_be_bytes());
+    for (name, number) in [
+        (BASE, chain::FORWARD),
+        (&name(NODE_PORT_CHAIN), chain::POSTROUTING),
+    ] {
+        push(batch, message::NEWCHAIN, flag::CREATE, |it| {
+            it.text(chain::NAME, name);
+            it.text(chain::TYPE, "filter");
+            it.number(chain::POLICY, chain::POLICY_ACCEPT);
+            it.nest(chain::HOOK, |hook| {
+                hook.number(chain::HOOK_NUMBER, number);
+                hook.raw(chain::HOOK_PRIORITY, &PRIORITY.to_be_bytes());
+            });
         });
-    });
+    }
 }
 
 pub(super) fn removal() -> Batch {
@@ -68,6 +77,25 @@ pub(super) fn base_rules(batch: &mut Batch, [egress, ingress]: [Decision; 2]) {
             }
         });
     }
+    node_port_rule(batch, ingress);
+}
+
+/// The node's own connections to its NodePorts are not forwarded, and the relay of LoadBalancer Services opens them for any client.
+fn node_port_rule(batch: &mut Batch, ingress: Decision) {
+    let chain = name(NODE_PORT_CHAIN);
+    push(batch, message::DELRULE, 0, |it| {
+        it.text(rule::CHAIN, &chain)
+    });
+    append(batch, &chain, |it| {
+        it.ct_bit(nft::CT_STATE, nft::CT_NEW);
+        it.ct_bit(nft::CT_STATUS, nft::CT_DST_NAT);
+        it.meta(nft::META_OIFNAME, FIRST);
+        it.equals(&name_key(BRIDGE.as_bytes()));
+        it.original_port();
+        it.compare(nft::CMP_GTE, &NODE_PORTS.start().to_be_bytes());
+        it.compare(nft::CMP_LTE, &NODE_PORTS.end().to_be_bytes());
+        decide(it, ingress, nft::JUMP);
+    });
 }
 
 pub(super) fn rule_count(switch: &Switch) -> usize {
