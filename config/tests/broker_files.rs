@@ -71,8 +71,8 @@ fn a_mistake_in_the_settings_or_the_pool_is_reported_at_its_line() {
 #[test]
 fn a_platforms_groups_need_a_provider() {
     let case = (
-        "tenant: acme",
-        "tenant: acme, viewers: [staff]",
+        "\nedge:",
+        "\naccounts: [{name: acme, viewers: [staff]}]\nedge:",
         "staff",
         "there is no provider",
     );

@@ -30,7 +30,7 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     let (pebble, host) = (start_ca(&mut service), format!("{BROKER}:{PORT}"));
     let provider = add_provider(&mut service, &host);
     let rules = format!(
-        "MAP {BROKER} {}, EXCLUDE 10.*",
+        "MAP {BROKER} {}, EXCLUDE 10.*, EXCLUDE 127.*",
         service.site.fleet.client.v4
     );
     let namespace = service.site.stranger.namespace.clone();

@@ -45,7 +45,7 @@ fn every_command_of_the_client_works_as_written() {
         }
     }
     for text in [
-        "worker-3",
+        "The cluster is updated",
         "gatehouse-cluster=",
         "The volumes are restored",
         "brings it back",
