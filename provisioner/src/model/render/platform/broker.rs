@@ -74,7 +74,12 @@ pub(crate) fn component(platform: &Platform, host: &Host) -> Component {
     }
     files.extend(trusted_cas());
     // Old ones stay, because the records of clusters may name them.
-    files.extend(platform.uploads("broker", BROKER_USER));
+    let oidc = &source.spec.broker.fields["oidc"];
+    let is_read_at_start = |path: &str| oidc["client_secret_file"] == path || oidc["ca"] == path;
+    files.extend(platform.uploads("broker", BROKER_USER).map(|it| File {
+        live: !is_read_at_start(&it.path),
+        ..it
+    }));
     let link = |serial| format!("ln -sfn {} {}", registry_ca(0), registry_ca(serial));
     let mut commands = Vec::from_iter((1..=record.rotation.ca_serial).map(link));
     // A running broker keeps its settings if the new ones are unusable.

@@ -158,3 +158,37 @@ fn only_a_file_that_undoes_a_colleagues_edit_is_outdated() {
     assert!(is_outdated(FILE, "bob"));
     assert!(!is_outdated(FILE, "ann") && !is_outdated(&edited, "bob"));
 }
+
+#[test]
+fn groups_reach_the_broker_and_a_new_client_secret_restarts_it() {
+    let oidc = "broker: {router_ca: routers.pem, oidc: {issuer: 'https://login.example.org', client_id: a, client_secret_file: secret, ca: ca.pem}}";
+    let text = FILE.replace("tenant: globex", "admins: [staff]") + oidc;
+    let mut record = Record::default();
+    let mut source = apply(&mut record, &text, "ann");
+    let uploads = source
+        .spec
+        .uploads()
+        .map(|it| (it.to.clone(), String::new()))
+        .collect();
+    Arc::get_mut(&mut source).unwrap().files = uploads;
+    let platform = Platform {
+        broker: source.spec.edge.masters[0].clone(),
+        source,
+        record,
+        has_etcd: false,
+        routers: BTreeMap::new(),
+    };
+    let files = broker::component(&platform, &platform.broker).files;
+    let file = |end: &str| files.iter().find(|it| it.path.ends_with(end)).unwrap();
+    assert_eq!(
+        ["/secret", "/ca.pem", "/routers.pem"].map(|it| file(it).live),
+        [false, false, true]
+    );
+    let Content::Text(config) = &file("/broker.yaml").content else {
+        panic!("it is text");
+    };
+    assert_eq!(
+        BrokerConfig::parse(config, Path::new("")).unwrap().accounts[1].admins,
+        ["staff"]
+    );
+}
