@@ -2,10 +2,9 @@
 
 use std::fmt::Write as _;
 
-use config::platform::PlatformSpec;
+use config::platform::{Account, PlatformSpec};
 use daemon::output::printable;
 use daemon::table::table;
-use serde_json::json;
 
 use crate::cli::fleet::text::infrastructure;
 use crate::cli::status::{hosts, of_operator, section};
@@ -73,11 +72,7 @@ pub(super) fn audit_log(entries: &[AuditEntry]) -> String {
 
 /// The DNS records, and how to order.
 pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String {
-    let (zone, catalog, account) = (
-        &spec.edge.dns.zone,
-        &spec.catalog.value,
-        &spec.accounts[0].name,
-    );
+    let zone = &spec.edge.dns.zone;
     let mut text =
         "\nDNS needs these records, or the same with the hosts' public addresses:\n".to_owned();
     for host in &spec.routers {
@@ -88,14 +83,17 @@ pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String
             host.address
         );
     }
-    let order = json!({"service_id": catalog.service.id, "plan_id": catalog.plans[0].id, "organization_guid": "demo", "space_guid": "demo"});
     let _ = writeln!(
         text,
-        "\nTo order a cluster, with the password from `provisioner platform password {account}`:\n  \
-         curl --user {account} -H 'X-Broker-API-Version: 2.17' -X PUT \\\n    \
-         'https://broker.{zone}/v2/service_instances/demo?accepts_incomplete=true' \\\n    --json '{order}'\n\n\
-         To see the clusters: provisioner platform fleet list"
+        "\nTenants log in at https://broker.{zone}, or with `gatehouse login broker.{zone}`."
     );
+    if let Some(Account { name, .. }) = spec.accounts.iter().find(|it| !it.locked) {
+        let _ = writeln!(
+            text,
+            "The password of the account {name}: provisioner platform password {name}"
+        );
+    }
+    text += "To see the clusters: provisioner platform fleet list\n";
     text.extend(
         status
             .broker_problems
