@@ -10,7 +10,7 @@ use crate::net::kinds::duration;
 use crate::net::url::check_authority;
 use crate::net::{HOUR, MINUTE};
 use crate::reader::declare_mapping;
-use crate::reader::kinds::{FilePath, List, Text, list, text};
+use crate::reader::kinds::{Boolean, FilePath, List, Text, list, text};
 
 declare_mapping! {
     /// The `oidc` section.
@@ -26,6 +26,8 @@ declare_mapping! {
         pub ca: Option<PathBuf> = optional(FilePath),
         /// The scopes to request besides `openid`. Default: those of `email`, `profile`, `groups` and `offline_access` that the provider lists.
         pub scopes: Option<Vec<String>> = optional(list(name()).of_length(0..=32)),
+        /// Send `prompt=consent` with the scope `offline_access`, as the standard requires. Switch it off for a provider that needs no consent, or lets no user give it.
+        pub prompt_consent: bool = defaulted(Boolean, json!(true)),
         /// The claim with a user's groups.
         pub groups_claim: String = defaulted(name(), json!("groups")),
         /// How long a user's groups are trusted before the provider is asked again.

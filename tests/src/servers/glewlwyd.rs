@@ -6,7 +6,6 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::ca::{Ca, KeyKind};
@@ -188,15 +187,6 @@ impl Glewlwyd {
             .split_once("/callback?")
             .with_context(|| format!("{target}\n{}", self.process.log()))?;
         Ok(query.to_owned())
-    }
-
-    /// Stops or continues its process.
-    pub fn set_frozen(&mut self, is_frozen: bool) {
-        self.process.signal(if is_frozen {
-            Signal::SIGSTOP
-        } else {
-            Signal::SIGCONT
-        });
     }
 
     fn configure(&self) -> Result<()> {

@@ -82,7 +82,7 @@ fn guesses_are_limited_and_lock_out_no_other_address_account_or_session() {
 #[test]
 fn a_person_has_the_role_of_the_current_groups_and_loses_it_with_them() {
     let broker = Broker::start(json!({}));
-    let mut provider = broker.with_provider(&broker.address().to_string(), "1s");
+    let provider = broker.with_provider(&broker.address().to_string(), "1s");
     let [ann, vic] = ["ann", "vic"].map(|it| broker.log_in_at(&provider, it));
     let role = |role| (200, json!([{"name": "acme", "role": role}]));
     assert_eq!(
@@ -112,16 +112,17 @@ fn a_person_has_the_role_of_the_current_groups_and_loses_it_with_them() {
         }
     });
 
-    provider.set_frozen(true);
-    until("the outage", || (session(&vic).0 == 503).then_some(()));
-    provider.set_frozen(false);
-    assert_eq!(
-        session(&ann),
-        role("viewer"),
-        "a session outlasts the provider's outage"
-    );
+    // A provider that cannot be reached lets nobody in, and ends no session.
+    for (ca, expected) in [("broker.crt", 503), ("oidc.pem", 200)] {
+        broker.configure(json!({"oidc": {"ca": ca}}));
+        broker.restart();
+        until(ca, || {
+            Some(session(&vic).0)
+                .inspect(|it| assert_ne!(*it, 401))
+                .filter(|it| *it == expected)
+        });
+    }
 
-    let vic = broker.log_in_at(&provider, "vic");
     provider.set_user("ann", &["everyone", "alumni"]).unwrap();
     provider.remove_user("vic").unwrap();
     until("both sessions end", || {
@@ -164,4 +165,25 @@ fn a_code_works_once_and_only_for_whoever_started_the_login() {
         ],
         [200, 401, 401]
     );
+}
+
+#[test]
+fn offline_access_is_asked_for_with_consent() {
+    let broker = Broker::start(json!({}));
+    let _provider = broker.with_provider(&broker.address().to_string(), "1h");
+    for (scopes, prompt_consent, expected) in [
+        ("offline_access", true, true),
+        ("offline_access", false, false),
+        ("email", true, false),
+    ] {
+        broker.configure(json!({"oidc": {"scopes": [scopes], "prompt_consent": prompt_consent}}));
+        broker.restart();
+        let request = json!({"code_challenge": "x".repeat(43), "state": "x"});
+        let url = broker
+            .visitor()
+            .call("POST", "login/oidc", &request)
+            .expect(200)["url"]
+            .to_string();
+        assert_eq!(url.contains("prompt=consent"), expected, "{url}");
+    }
 }

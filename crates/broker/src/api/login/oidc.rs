@@ -5,8 +5,7 @@
 
 mod id_token;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -34,6 +33,8 @@ use self::id_token::Claims;
 use crate::api::accounts::read_secret;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Giving up on the token endpoint may lose a refresh token that works only once.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Anyone can start a login, so the provider's description is kept for a while, and so is a failure to get it.
 const DISCOVERY_KEPT: Duration = Duration::from_secs(300);
@@ -71,6 +72,8 @@ pub(in crate::api) struct Identity {
     pub(super) name: String,
     pub(super) groups: Vec<String>,
     pub(super) grant: Grant,
+    /// How long the grant works, if it cannot be renewed.
+    pub(super) lifetime: Option<Duration>,
 }
 
 /// What the broker needs to ask about a person again.
@@ -154,13 +157,18 @@ impl Provider {
             .unwrap_or_else(|| usual.cloned().collect());
         scopes.retain(|it| it != "openid");
         let client = self.client(&discovery).set_redirect_uri(redirect);
-        let request = client
+        let asks_consent =
+            self.config.prompt_consent && scopes.iter().any(|it| it == "offline_access");
+        let mut request = client
             .authorize_url(|| CsrfToken::new(state.to_owned()))
             .add_scope(Scope::new("openid".to_owned()))
             .add_scopes(scopes.into_iter().map(Scope::new))
             .add_extra_param("code_challenge", challenge)
             .add_extra_param("code_challenge_method", "S256")
             .add_extra_param("nonce", challenge);
+        if asks_consent {
+            request = request.add_extra_param("prompt", "consent");
+        }
         Ok(request.url().0.into())
     }
 
@@ -199,12 +207,21 @@ impl Provider {
             access_token: tokens.access_token().secret().clone(),
             refresh_token: tokens.refresh_token().cloned(),
         };
+        let lifetime = tokens
+            .expires_in()
+            .filter(|_| grant.refresh_token.is_none());
+        if grant.refresh_token.is_none() {
+            tracing::warn!(
+                "the OIDC provider sent no refresh token, so the session ends with its access token"
+            );
+        }
         let claims = self.complete(&discovery, claims, &grant).await?;
         Ok(Identity {
             issuer: self.config.issuer.clone(),
             name: claims.name(),
             groups: claims.list(&self.config.groups_claim),
             grant,
+            lifetime,
         })
     }
 
@@ -250,7 +267,7 @@ impl Provider {
                 .send()
                 .await;
             let response = response.map_err(|it| unavailable(&it.into()))?;
-            if is_rejection(response.status().as_u16()) {
+            if response.status() == reqwest::StatusCode::UNAUTHORIZED {
                 return Err(rejected("the provider no longer accepts the access token"));
             }
             claims.extend(json(response).await.map_err(|it| unavailable(&it))?);
@@ -333,15 +350,16 @@ impl Provider {
     fn transport(&self) -> Transport {
         Transport {
             http: self.http.clone(),
-            status: AtomicU16::new(0),
+            response: OnceLock::new(),
         }
     }
 }
 
-/// Sends one request of the `oauth2` crate, and keeps the status, which that crate's errors lack.
+/// Sends one request of the `oauth2` crate, and keeps what that crate's errors lack.
 struct Transport {
     http: reqwest::Client,
-    status: AtomicU16,
+    /// Its status, and whether it had a body.
+    response: OnceLock<(u16, bool)>,
 }
 
 impl<'c> oauth2::AsyncHttpClient<'c> for Transport {
@@ -351,13 +369,16 @@ impl<'c> oauth2::AsyncHttpClient<'c> for Transport {
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         let send = async move {
-            let response = self.http.execute(request.try_into()?).await?;
-            self.status
-                .store(response.status().as_u16(), Ordering::Relaxed);
+            let mut request = reqwest::Request::try_from(request)?;
+            *request.timeout_mut() = Some(TOKEN_TIMEOUT);
+            let response = self.http.execute(request).await?;
             let mut copy = HttpResponse::default();
             (*copy.status_mut(), *copy.headers_mut()) =
                 (response.status(), response.headers().clone());
             *copy.body_mut() = body(response).await?;
+            let _ = self
+                .response
+                .set((copy.status().as_u16(), !copy.body().is_empty()));
             anyhow::Ok(copy)
         };
         Box::pin(async { send.await.map_err(std::io::Error::other) })
@@ -369,24 +390,29 @@ impl Transport {
         &self,
         error: &oauth2::RequestTokenError<std::io::Error, BasicErrorResponse>,
     ) -> Error {
-        let status = self.status.load(Ordering::Relaxed);
-        match error {
-            oauth2::RequestTokenError::ServerResponse(it) if is_rejection(status) => {
-                rejected(it.error().as_ref())
-            }
-            _ if is_rejection(status) => {
-                rejected(&format!("the provider responded with status {status}"))
-            }
-            _ => unavailable(&anyhow::anyhow!(
-                "the token endpoint: {}",
-                with_causes(error)
-            )),
+        let (status, has_body) = self.response.get().copied().unwrap_or_default();
+        let code = match error {
+            oauth2::RequestTokenError::ServerResponse(it) => Some(it.error().as_ref()),
+            _ => None,
+        };
+        if is_verdict(status, code, has_body) {
+            return rejected(code.unwrap_or("invalid_grant"));
         }
+        unavailable(&anyhow::anyhow!(
+            "the token endpoint (status {status}): {}",
+            with_causes(error)
+        ))
     }
 }
 
-fn is_rejection(status: u16) -> bool {
-    (400..=403).contains(&status)
+/// Whether an error of the token endpoint is about the person. One about the broker's own client, or from a proxy, must end no session.
+fn is_verdict(status: u16, code: Option<&str>, has_body: bool) -> bool {
+    match code {
+        // RFC 6749 has the first; Glewlwyd has the second.
+        Some(code) => ["invalid_grant", "invalid_code"].contains(&code),
+        // Glewlwyd's response to a revoked refresh token, and also to a wrong client secret.
+        None => status == 400 && !has_body,
+    }
 }
 
 fn rejected(reason: &str) -> Error {
@@ -413,4 +439,26 @@ async fn body(mut response: reqwest::Response) -> anyhow::Result<Vec<u8>> {
         }
     }
     Ok(body)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_a_rejected_grant_ends_a_session() {
+        for (status, code, has_body, expected) in [
+            (400, Some("invalid_grant"), true, true),
+            (400, None, false, true),
+            (401, Some("invalid_client"), true, false),
+            (400, Some("unauthorized_client"), true, false),
+            (403, None, true, false),
+            (400, None, true, false),
+            (0, None, false, false),
+        ] {
+            assert_eq!(
+                super::is_verdict(status, code, has_body),
+                expected,
+                "{status} {code:?}"
+            );
+        }
+    }
 }

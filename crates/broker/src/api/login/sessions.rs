@@ -18,7 +18,7 @@ const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// Of one user. A further login ends the oldest.
 const MAX_SESSIONS: usize = 200;
 /// Outlasts the requests of one recheck.
-const RECHECK_TIMEOUT: Millis = 25_000;
+const RECHECK_TIMEOUT: Millis = 40_000;
 /// How far another broker's clock may be ahead.
 const CLOCK_TOLERANCE: Millis = 5_000;
 const POLL: Duration = Duration::from_millis(100);
@@ -63,7 +63,7 @@ impl Logins {
             .ok_or(LoginError::NoSession)?;
         let token = Token::generate(&format!("account {name}"));
         let proof = Proof::Password(token.fingerprint(password.as_ref()));
-        self.start(broker, &token, name, proof).await
+        self.start(broker, &token, name, proof, LIFETIME).await
     }
 
     /// The same for a person whom the provider has identified.
@@ -80,8 +80,15 @@ impl Logins {
         if person.groups.is_empty() {
             return Err(LoginError::NoAccount(identity.name.clone()));
         }
-        self.start(broker, &token, &identity.name, Proof::Oidc(person))
-            .await
+        let lifetime = identity.lifetime.map_or(LIFETIME, |it| it.min(LIFETIME));
+        self.start(
+            broker,
+            &token,
+            &identity.name,
+            Proof::Oidc(person),
+            lifetime,
+        )
+        .await
     }
 
     async fn start(
@@ -90,10 +97,11 @@ impl Logins {
         token: &Token,
         name: &str,
         proof: Proof,
+        lifetime: Duration,
     ) -> Result<(String, User), LoginError> {
         let session = Session {
             name: name.to_owned(),
-            expires: clock::after(clock::now(), LIFETIME),
+            expires: clock::after(clock::now(), lifetime),
             proof,
         };
         let user = self.user(&session, token).ok_or(LoginError::NoSession)?;
@@ -187,6 +195,7 @@ impl Logins {
         let Some(user) = self.user(&session, token) else {
             tracing::info!(
                 user = session.name,
+                cause = result.err().map(|it| it.to_string()),
                 "ending a session: the OIDC provider no longer grants access"
             );
             end(broker, lease).await?;

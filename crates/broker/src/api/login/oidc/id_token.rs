@@ -101,6 +101,7 @@ mod tests {
             client_secret_file: None,
             ca: None,
             scopes: None,
+            prompt_consent: true,
             groups_claim: "groups".to_owned(),
             recheck_after: Duration::ZERO,
         };
