@@ -280,14 +280,19 @@ impl Driver for Provisioner {
         };
         let issued = Session::open(self, target, context)?.run(|environment| {
             let create = || credentials::create(&spec, &access, router_ca.as_deref(), environment);
-            match create() {
+            let result = match create() {
                 // An interrupted attempt has issued a token that nobody received.
                 Err(Error::Invalid(_)) => {
                     credentials::revoke(&spec, name, environment).and_then(|_| create())
                 }
                 result => result,
+            };
+            match result {
+                Err(Error::Invalid(message)) => Ok(Err(message)),
+                result => result.map(Ok),
             }
         })?;
+        let issued = issued.map_err(|it| Failure::new(FailureKind::Rejected, it))?;
         let expires = millis(&issued.expires);
         Ok(Credentials {
             server: format!("https://api-{}.{}", spec.name, spec.dns.zone),

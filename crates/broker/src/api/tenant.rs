@@ -95,7 +95,7 @@ pub fn document() -> serde_json::Value {
     #[openapi(
         info(
             title = "Gatehouse tenant API",
-            description = "Orders and manages an account's clusters. PUT, PATCH and DELETE are safe to repeat. Only an administrator may use an operation whose security requirement has the scope `admin`.",
+            description = "Orders and manages an account's clusters. Requests for an account are safe to repeat, except that a volume backup or restore that has finished runs again. Only an administrator may use an operation whose security requirement has the scope `admin`.",
             license(name = "Apache-2.0")
         ),
         components(schemas(tenant_api::Problem, tenant_api::TrafficRange))

@@ -36,7 +36,7 @@ pub enum FailureKind {
     Blocked,
     /// Removing a host would delete volumes. The message is for the tenant too.
     DataLoss,
-    /// A request for volumes cannot be fulfilled. The message is for the tenant too.
+    /// A request for volumes or credentials cannot be fulfilled. The message is for the tenant too.
     Rejected,
     /// A replacement waits, because hosts of many clusters have failed together.
     Outage,

@@ -24,6 +24,16 @@ const EXPIRES: &str = "gatehouse/expires";
 /// Makes an account, its token, and last of all its rights: what was begun and not finished can do nothing.
 pub(super) fn create(access: &Access, now: &str, site: &Site<'_>) -> anyhow::Result<Token> {
     let name = access.name.as_str();
+    if let Some(namespace) = &access.namespace
+        && site
+            .kube()
+            .list(&kube::names("namespaces").name(namespace))?
+            .is_empty()
+    {
+        bail!(crate::model::error::Error::Invalid(format!(
+            "the namespace {namespace} does not exist: create it first"
+        )));
+    }
     for held in list(site)? {
         if held.expires.as_str() <= now && !held.expires.is_empty() {
             // Its token is worth nothing any more; the account and its rights are cleared away.

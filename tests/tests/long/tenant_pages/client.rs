@@ -47,10 +47,19 @@ fn every_command_of_the_client_works_as_written() {
     for text in [
         "The cluster is updated",
         "gatehouse-cluster=",
+        "CNAME  api-",
         "The volumes are restored",
         "brings it back",
     ] {
         assert!(transcript.contains(text), "{text}");
     }
+    let typo = user
+        .shell("gatehouse credential create shop ci --namespace typo")
+        .run()
+        .unwrap();
+    assert!(
+        typo.stderr.contains("the namespace typo does not exist"),
+        "{typo:?}"
+    );
     assert!(user.kubectl(&["get", "pvc"]).unwrap().contains("data-copy"));
 }

@@ -116,18 +116,23 @@ impl Member {
         })
     }
 
-    /// The same, unless it is deleted.
+    /// The same, unless it is deleted or could not be created.
     pub(super) async fn live_cluster(
         &self,
         transaction: &mut Transaction<'_>,
     ) -> Result<Cluster, Rejection> {
         let cluster = self.cluster(transaction).await?;
-        if cluster.phase == Phase::Deleted {
-            return Err(Rejection::Conflict(format!(
-                "the cluster {} is deleted: undelete it first",
-                quoted(&self.name)
-            )));
-        }
-        Ok(cluster)
+        let advice = match cluster.phase {
+            Phase::Deleted => "is deleted: undelete it first",
+            Phase::Failed if cluster.backups.is_empty() => {
+                "could not be created: delete it, and create it again"
+            }
+            Phase::Failed => "could not be restored: undelete it again",
+            _ => return Ok(cluster),
+        };
+        Err(Rejection::Conflict(format!(
+            "the cluster {} {advice}",
+            quoted(&self.name)
+        )))
     }
 }

@@ -95,8 +95,14 @@ pub(super) async fn create_credential(
     let given = json!(request).as_object().cloned().unwrap_or_default();
     let access = Access::parse(&given, api.broker.plans.service.binding_lifetime)?;
     member.live_cluster(&mut api.broker.transaction()).await?;
-    api.kubeconfig(&api.issue(&member, &member.item, access).await?)
-        .await
+    let issued = api.issue(&member, &member.item, access).await;
+    let has_failed =
+        |it: &Binding| it.encrypted.is_none() && it.operation.state == OperationState::Failed;
+    // Otherwise it would keep its name from a corrected request.
+    if issued.is_err() && api.named(&member).await.is_ok_and(|it| has_failed(&it)) {
+        api.revoke(&member).await?;
+    }
+    api.kubeconfig(&issued?).await
 }
 
 /// Downloads a credential
@@ -119,11 +125,8 @@ pub(super) async fn revoke_credential(
     Admin(member): Admin,
 ) -> Result<StatusCode, Error> {
     api.named(&member).await?;
-    let binding = bindings::unbind(&api.broker, &address(&member, &member.item)).await?;
-    match bindings::wait(&api.broker, &binding, WAIT).await? {
-        Some(it) if it.credential == binding.credential => Err(unfinished(&it)),
-        _ => Ok(StatusCode::NO_CONTENT),
-    }
+    api.revoke(&member).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 impl Api {
@@ -161,6 +164,14 @@ impl Api {
         Ok(current)
     }
 
+    async fn revoke(&self, member: &Member) -> Result<(), Error> {
+        let binding = bindings::unbind(&self.broker, &address(member, &member.item)).await?;
+        match bindings::wait(&self.broker, &binding, WAIT).await? {
+            Some(it) if it.credential == binding.credential => Err(unfinished(&it)),
+            _ => Ok(()),
+        }
+    }
+
     async fn kubeconfig(&self, binding: &Binding) -> Result<Json<Kubeconfig>, Error> {
         let credential = reports::credential(binding, clock::now());
         let is_valid = binding.operation.kind == OperationKind::Bind
@@ -193,9 +204,12 @@ fn address<'a>(member: &'a Member, binding_id: &'a str) -> Address<'a> {
 }
 
 fn unfinished(binding: &Binding) -> Error {
-    let status = match binding.operation.state {
-        OperationState::Failed => StatusCode::UNPROCESSABLE_ENTITY,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    Error::new(status, describe(&binding.operation, None, None))
+    let text = describe(&binding.operation, None, None);
+    match binding.operation.state {
+        OperationState::Failed => Error::new(StatusCode::UNPROCESSABLE_ENTITY, text),
+        _ => Error::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("{text}. That takes longer than usual: try again"),
+        ),
+    }
 }
