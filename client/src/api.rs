@@ -18,7 +18,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Api {
     pub(crate) server: Url,
     pub(crate) token: Option<String>,
-    /// How long a request that is safe to repeat is repeated while the broker is unavailable.
+    /// How long a request that is safe to repeat is repeated after its first failure.
     pub(crate) retry_for: Duration,
     http: reqwest::Client,
     runtime: tokio::runtime::Runtime,
@@ -96,7 +96,9 @@ impl Api {
         path: &[&str],
         body: &impl Serialize,
     ) -> Result<T> {
-        let (body, began) = (serde_json::to_value(body)?, Instant::now());
+        let (body, mut first_failure) = (serde_json::to_value(body)?, None);
+        // A code works only once, and an update may restore a volume.
+        let is_repeatable = method != Method::PATCH && path.first() != Some(&"login");
         let mut url = self.server.clone();
         // A URL cannot hold these as a segment, and the rest would name another object.
         ensure!(
@@ -117,9 +119,10 @@ impl Api {
             }
             match self.runtime.block_on(self.exchange(request)) {
                 Err(error)
-                    if method.is_idempotent()
+                    if is_repeatable
                         && is_transient(&error)
-                        && began.elapsed() < self.retry_for =>
+                        && first_failure.get_or_insert_with(Instant::now).elapsed()
+                            < self.retry_for =>
                 {
                     std::thread::sleep(RETRY_AFTER);
                 }

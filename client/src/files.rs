@@ -9,6 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 
+const MAX_LINKS: usize = 40;
+
 pub(crate) fn home() -> Result<PathBuf> {
     std::env::home_dir().context("cannot find your home directory: set HOME")
 }
@@ -33,15 +35,16 @@ pub(crate) fn load<T: DeserializeOwned + Default>(name: &str) -> Result<T> {
 }
 
 /// Changes a file under a lock.
-pub(crate) fn update<T: DeserializeOwned + Serialize + Default>(
+pub(crate) fn update<T: Serialize>(
     name: &str,
+    load: impl FnOnce() -> Result<T>,
     change: impl FnOnce(&mut T),
 ) -> Result<()> {
     let lock = own("lock")?;
     create_parent(&lock)?;
     let held = File::create(&lock).and_then(|it| it.lock().map(|()| it));
     let _held = held.with_context(|| format!("cannot lock {}", lock.display()))?;
-    let mut value = load(name)?;
+    let mut value = load()?;
     change(&mut value);
     replace(&own(name)?, &serde_json::to_string_pretty(&value)?)
 }
@@ -59,11 +62,24 @@ pub(crate) fn read(file: &Path) -> Result<Option<Vec<u8>>> {
 
 /// Replaces a file, or the target of a link, in one step. Only its owner can read a new one.
 pub(crate) fn replace(file: &Path, text: &str) -> Result<()> {
-    let file = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+    let mut file = file.to_owned();
+    // Unlike `canonicalize`, this follows a link whose target does not exist yet.
+    for _ in 0..MAX_LINKS {
+        let Ok(target) = fs::read_link(&file) else {
+            break;
+        };
+        file = parent(&file).join(target);
+    }
     let write = || {
         let temporary = beside(&file, text)?;
         if let Ok(old) = fs::metadata(&file) {
             temporary.as_file().set_permissions(old.permissions())?;
+            #[cfg(unix)]
+            {
+                use std::os::unix::fs::{MetadataExt as _, fchown};
+                // For `sudo -E`. Only root can give a file away.
+                let _ = fchown(temporary.as_file(), Some(old.uid()), Some(old.gid()));
+            }
         }
         io::Result::Ok(temporary.persist(&file)?)
     };

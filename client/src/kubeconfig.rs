@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use config::{document, yaml};
+use config::yaml;
 use serde_json::{Map, Value, json};
 
 use crate::files;
@@ -23,11 +23,28 @@ pub(crate) struct Entry {
 
 /// Adds the entry, and makes it the current context.
 pub(crate) fn add(entry: &Entry) -> Result<()> {
-    // What the first file says wins.
     let paths = paths()?;
-    let file = paths.iter().find(|it| it.exists()).unwrap_or(&paths[0]);
-    files::create_parent(file)?;
-    edit(file, |config| insert(config, entry))
+    let mut existing = Vec::from_iter(paths.iter().filter(|it| it.exists()));
+    if existing.is_empty() {
+        files::create_parent(&paths[0])?;
+        existing.push(&paths[0]);
+    }
+    // kubectl takes each name, and the current context, from the first file that has it.
+    let has_context = |file: &Path| {
+        load(file).is_ok_and(|mut it| {
+            items(&mut it, "contexts")
+                .iter()
+                .any(|it| it["name"] == entry.name)
+        })
+    };
+    let own = existing
+        .iter()
+        .find(|it| has_context(it))
+        .unwrap_or(&existing[0]);
+    edit(own, |config| insert(config, entry))?;
+    edit(existing[0], |config| {
+        config.insert("current-context".to_owned(), entry.name.as_str().into());
+    })
 }
 
 pub(crate) fn remove(name: &str) -> Result<()> {
@@ -48,7 +65,7 @@ fn paths() -> Result<Vec<PathBuf>> {
 
 fn edit(file: &Path, change: impl FnOnce(&mut Map<String, Value>)) -> Result<()> {
     let _lock = Lock::take(file)?;
-    let before = parse(&files::read(file)?.unwrap_or_default(), file)?;
+    let before = load(file)?;
     let mut config = before.clone();
     change(&mut config);
     if config == before {
@@ -57,31 +74,33 @@ fn edit(file: &Path, change: impl FnOnce(&mut Map<String, Value>)) -> Result<()>
     files::replace(file, &yaml::document(&config.into()))
 }
 
-fn parse(bytes: &[u8], file: &Path) -> Result<Map<String, Value>> {
-    let text = document::text_of(bytes, file)?;
-    let is_blank = |line: &str| line.is_empty() || line == "---" || line.starts_with('#');
-    if text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .all(is_blank)
-    {
-        return Ok(Map::new());
-    }
-    let parsed = document::parse(&text);
-    let has_lists = |config: &Map<_, Value>| {
-        LISTS
-            .iter()
-            .filter_map(|it| config.get(*it))
-            .all(|it| it.is_array() || it.is_null())
+/// Reads YAML 1.1, as kubectl does: `yes` is true, and `010` is 8.
+fn load(file: &Path) -> Result<Map<String, Value>> {
+    let bytes = files::read(file)?.unwrap_or_default();
+    // A snippet could show a token.
+    let options = serde_saphyr::options! { legacy_octal_numbers: true, with_snippet: false };
+    let cause = match serde_saphyr::from_reader_with_options::<_, Option<Map<String, Value>>>(
+        &bytes[..],
+        options,
+    ) {
+        Ok(config) => {
+            let config = config.unwrap_or_default();
+            let is_list = |name: &&str| {
+                config
+                    .get(*name)
+                    .is_none_or(|it| it.is_array() || it.is_null())
+            };
+            match LISTS.iter().find(|it| !is_list(it)) {
+                Some(name) => format!("{name} is not a list"),
+                None => return Ok(config),
+            }
+        }
+        Err(error) => error.to_string(),
     };
-    match parsed.root.map(|it| it.to_json()).unwrap_or_default() {
-        Value::Object(config) if parsed.faults.is_empty() && has_lists(&config) => Ok(config),
-        _ => bail!(
-            "{} is not a valid kubeconfig: repair it, or set KUBECONFIG to another file",
-            file.display()
-        ),
-    }
+    bail!(
+        "{} is not a valid kubeconfig ({cause}): repair it, or set KUBECONFIG to another file",
+        file.display()
+    )
 }
 
 fn insert(
@@ -102,15 +121,18 @@ fn insert(
     if let Some(namespace) = namespace {
         context["namespace"] = namespace;
     }
-    config.insert("current-context".to_owned(), name.as_str().into());
 }
 
-fn item<'a>(config: &'a mut Map<String, Value>, list: &str, name: &str) -> &'a mut Value {
+fn items<'a>(config: &'a mut Map<String, Value>, list: &str) -> &'a mut Vec<Value> {
     let list = config.entry(list).or_insert(Value::Null);
     if list.is_null() {
         *list = json!([]);
     }
-    let list = list.as_array_mut().expect("`parse` accepts nothing else");
+    list.as_array_mut().expect("`load` accepts nothing else")
+}
+
+fn item<'a>(config: &'a mut Map<String, Value>, list: &str, name: &str) -> &'a mut Value {
+    let list = items(config, list);
     let index = list
         .iter()
         .position(|it| it["name"] == name)
@@ -172,12 +194,31 @@ current-context: '123'
 preferences: {}
 clusters:
 - name: '123'
-  cluster: {server: 'https://a.example', insecure-skip-tls-verify: true, extensions: [{name: x, extension: {n: 1}}]}
+  cluster: {server: 'https://a.example', insecure-skip-tls-verify: yes, extensions: [{name: x, extension: {mode: 0755, text: 'on'}}]}
 users: null
 contexts:
 - {name: '123', context: {cluster: '123', user: 'no'}}
 - {name: shop, context: {cluster: old, namespace: web}}
 ";
+
+    fn file_with(bytes: impl AsRef<[u8]>) -> tempfile::TempPath {
+        let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        fs::write(&file, bytes).unwrap();
+        file
+    }
+
+    #[test]
+    fn an_empty_file_and_a_large_one_are_read() {
+        for text in ["", "# Nothing yet.\n", "---\n"] {
+            assert!(load(&file_with(text)).unwrap().is_empty(), "{text}");
+        }
+        let user = format!(
+            "- {{name: a, user: {{client-key-data: {}}}}}\n",
+            "A".repeat(4000)
+        );
+        let large = load(&file_with(format!("users:\n{}", user.repeat(1000)))).unwrap();
+        assert_eq!(large["users"].as_array().unwrap().len(), 1000);
+    }
 
     fn entry() -> Entry {
         Entry {
@@ -189,7 +230,13 @@ contexts:
 
     #[test]
     fn other_entries_survive_however_the_file_was_saved() {
-        let original = parse(OTHERS.as_bytes(), Path::new("")).unwrap();
+        let original = load(&file_with(OTHERS)).unwrap();
+        let cluster = &original["clusters"][0]["cluster"];
+        assert_eq!(cluster["insecure-skip-tls-verify"], true);
+        assert_eq!(
+            cluster["extensions"][0]["extension"],
+            json!({"mode": 493, "text": "on"})
+        );
         let utf16 = format!("\u{feff}{OTHERS}")
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
@@ -201,9 +248,8 @@ contexts:
             utf16,
             json!(original).to_string().into_bytes(),
         ] {
-            let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-            fs::write(&file, bytes).unwrap();
-            let read = || Value::from(parse(&fs::read(&file).unwrap(), &file).unwrap());
+            let file = file_with(bytes);
+            let read = || Value::from(load(&file).unwrap());
             edit(&file, |it| insert(it, &entry())).unwrap();
             let added = read();
             assert_eq!(
@@ -214,10 +260,9 @@ contexts:
                 added["contexts"][1]["context"],
                 json!({"cluster": "shop", "user": "shop", "namespace": "web"})
             );
-            assert_eq!(added["current-context"], "shop");
             edit(&file, |it| delete(it, "shop")).unwrap();
             let mut expected = json!(original);
-            (expected["users"], expected["current-context"]) = (json!([]), json!(""));
+            expected["users"] = json!([]);
             expected["contexts"].as_array_mut().unwrap().pop();
             assert_eq!(read(), expected);
         }
@@ -232,8 +277,7 @@ contexts:
             "a: 1\na: 2",
             "a: 1\n---\nb: 2",
         ] {
-            let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-            fs::write(&file, text).unwrap();
+            let file = file_with(text);
             assert!(edit(&file, |it| insert(it, &entry())).is_err(), "{text}");
             assert_eq!(fs::read_to_string(&file).unwrap(), text);
         }

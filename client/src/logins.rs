@@ -39,11 +39,15 @@ pub(crate) fn find(server: Option<&str>) -> Result<(Url, Login)> {
 
 /// Also forgets the kubectl tokens of the session before.
 pub(crate) fn save(server: &Url, login: Login) -> Result<()> {
-    files::update(FILE, |logins: &mut Logins| {
-        if login.token.is_some() {
-            logins.current = Some(server.to_string());
-        }
-        logins.servers.insert(server.to_string(), login);
-    })?;
+    files::update(
+        FILE,
+        || files::load(FILE),
+        |logins: &mut Logins| {
+            if login.token.is_some() {
+                logins.current = Some(server.to_string());
+            }
+            logins.servers.insert(server.to_string(), login);
+        },
+    )?;
     tokens::forget(server.as_str())
 }

@@ -30,32 +30,41 @@ impl Cached {
 }
 
 /// A token that has not expired, with its remaining seconds.
-pub(crate) fn find(key: &str) -> Result<Option<(Token, u64)>> {
-    let cached = files::load::<Tokens>(FILE)?.remove(key);
-    let found = cached.map(|it| (it.seconds_left(), it.token));
-    Ok(found
-        .filter(|it| it.0 > 0)
-        .map(|(left, token)| (token, left)))
+pub(crate) fn find(key: &str) -> Option<(Token, u64)> {
+    let cached = load().remove(key)?;
+    let left = cached.seconds_left();
+    (left > 0).then_some((cached.token, left))
+}
+
+/// A damaged cache is an empty one.
+fn load() -> Tokens {
+    files::load(FILE).unwrap_or_default()
 }
 
 pub(crate) fn save(key: String, token: Token) -> Result<()> {
-    files::update(FILE, |tokens: &mut Tokens| {
-        tokens.retain(|_, it| it.seconds_left() > 0);
-        tokens.insert(
-            key,
-            Cached {
-                token,
-                received: now(),
-            },
-        );
-    })
+    files::update(
+        FILE,
+        || Ok(load()),
+        |tokens| {
+            tokens.retain(|_, it| it.seconds_left() > 0);
+            tokens.insert(
+                key,
+                Cached {
+                    token,
+                    received: now(),
+                },
+            );
+        },
+    )
 }
 
 /// Forgets those whose keys start so.
 pub(crate) fn forget(prefix: &str) -> Result<()> {
-    files::update(FILE, |tokens: &mut Tokens| {
-        tokens.retain(|key, _| !key.starts_with(prefix))
-    })
+    files::update(
+        FILE,
+        || Ok(load()),
+        |tokens| tokens.retain(|key, _| !key.starts_with(prefix)),
+    )
 }
 
 fn now() -> u64 {

@@ -41,8 +41,13 @@ impl Account {
     fn finish_creating(&self, accepted: Cluster, target: &Target) -> Result<()> {
         let name = accepted.summary.name.clone();
         if accepted.summary.state == State::Failed {
+            let advice = if accepted.backups.is_empty() {
+                "delete"
+            } else {
+                "undelete"
+            };
             bail!(
-                "{}. Run `gatehouse delete {name}` before you create it again",
+                "{}. Run `gatehouse {advice} {name}` first",
                 accepted.summary.operation.description
             );
         }

@@ -1,6 +1,6 @@
 //! `credential`.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use reqwest::Method;
 use tenant_api::{CredentialRequest, Credentials, Kubeconfig};
 
@@ -46,6 +46,17 @@ impl Account {
                 namespace,
                 expires,
             } => {
+                // A rerun finds the file that it has written.
+                if let Some(file) = download.output.as_ref().filter(|it| it.exists()) {
+                    let Credentials { credentials } =
+                        self.get(&[&download.cluster, "credentials"])?;
+                    let is_rerun = credentials.iter().any(|it| it.name == download.name);
+                    ensure!(
+                        is_rerun,
+                        "{} exists: remove it, or choose another file",
+                        file.display()
+                    );
+                }
                 let request = CredentialRequest {
                     role,
                     namespace,
@@ -79,7 +90,9 @@ impl Account {
 
     fn deliver(&self, issued: &Kubeconfig, download: &Download) -> Result<()> {
         match &download.output {
-            Some(file) => files::create(file, &issued.kubeconfig)?,
+            Some(file) => files::create(file, &issued.kubeconfig).context(
+                "the credential exists, but is not saved; use `gatehouse credential get`",
+            )?,
             None => output::result(self.json, issued, |it| it.kubeconfig.clone())?,
         }
         progress(&format!(

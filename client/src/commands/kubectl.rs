@@ -1,6 +1,7 @@
 //! Connects kubectl to a cluster: a context, and the credential plugin that it runs.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use reqwest::Method;
@@ -54,13 +55,17 @@ impl Account {
         kubeconfig::remove(&self.context(cluster))
     }
 
-    pub(super) fn print_token(&self, cluster: &str) -> Result<()> {
-        let token = match tokens::find(&self.token_key(cluster))? {
+    pub(super) fn print_token(mut self, cluster: &str) -> Result<()> {
+        let token = match tokens::find(&self.token_key(cluster)) {
             Some((token, seconds)) if seconds >= RENEW_SECONDS => token,
-            cached => match (self.new_token(cluster), cached) {
-                (Err(error), Some((token, _))) if is_transient(&error) => token,
-                (result, _) => result?,
-            },
+            Some((token, _)) => {
+                self.api.retry_for = Duration::ZERO;
+                match self.new_token(cluster) {
+                    Err(error) if is_transient(&error) => token,
+                    result => result?,
+                }
+            }
+            None => self.new_token(cluster)?,
         };
         let status = json!({"token": token.token, "expirationTimestamp": token.expires});
         let credential =
@@ -70,7 +75,8 @@ impl Account {
 
     fn new_token(&self, cluster: &str) -> Result<Token> {
         let token: Token = self.send(Method::POST, &[cluster, "token"], &())?;
-        tokens::save(self.token_key(cluster), token.clone())?;
+        // Without the cache, kubectl is only slower.
+        let _ = tokens::save(self.token_key(cluster), token.clone());
         Ok(token)
     }
 

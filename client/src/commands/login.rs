@@ -1,7 +1,5 @@
 //! `login`, `logout` and `whoami`.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result, ensure};
 use reqwest::{Method, StatusCode};
 use tenant_api::{LoginMethods, NewSession, PasswordLogin, Session};
@@ -25,8 +23,6 @@ pub(super) fn log_in(global: &Global, options: &cli::Login) -> Result<()> {
         );
     }
     let mut api = Api::new(server, saved.ca.as_deref(), None)?;
-    // A wrong address or CA is likelier than a restart.
-    api.retry_for = Duration::ZERO;
     let methods: LoginMethods = api.get(&["login"])?;
     ensure!(
         methods.oidc || !options.no_browser,

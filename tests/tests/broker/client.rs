@@ -168,6 +168,17 @@ fn an_interrupted_create_is_rerun_and_ends_with_a_context_beside_the_others() {
     assert_eq!(token(), "old");
     broker.run();
     assert_eq!(token(), "secret-token-1");
+    machine.ok(": >.config/gatehouse/tokens.json");
+    assert_eq!(token(), "secret-token-1", "a damaged cache is ignored");
+
+    // The context stays in the file that has it, with its namespace, and that file keeps its owner.
+    machine.ok("sed -i 's/^\\( *\\)user: \"shop/\\1namespace: web\\n&/' real; chown 1234 real; echo '{}' >first");
+    machine.ok("KUBECONFIG=first:real gatehouse use shop; test $(stat -c %u real) = 1234; grep current-context first; ! grep contexts first");
+    assert_eq!(
+        machine.kubeconfig()["contexts"][1]["context"]["namespace"],
+        "web"
+    );
+    machine.ok("ln -s later link; KUBECONFIG=link gatehouse use shop; test -L link; test -s later");
     machine.ok("gatehouse logout");
     machine.fails(&plugin, "you are not logged in: run `gatehouse login");
 }
@@ -216,6 +227,22 @@ fn a_cluster_is_scaled_upgraded_deleted_and_undeleted_and_nothing_is_destroyed_u
         "cannot create ca.pem",
     );
 
+    machine.fails("gatehouse credential create shop second -o ci", "ci exists");
+    let refusing = broker.world.fail(Verb::Grant, "", "rejected");
+    machine.fails(
+        "gatehouse credential create shop second --namespace typo",
+        "injected by the test",
+    );
+    drop(refusing);
+    assert_eq!(
+        machine
+            .json("gatehouse credential list shop")
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+
     for command in [
         "delete shop",
         "credential revoke shop ci",
@@ -245,6 +272,21 @@ fn a_cluster_is_scaled_upgraded_deleted_and_undeleted_and_nothing_is_destroyed_u
     assert_eq!(
         machine.kubeconfig()["contexts"].as_array().unwrap().len(),
         1
+    );
+}
+
+#[test]
+fn kubectl_waits_for_a_broker_that_restarts() {
+    let broker = Broker::start(json!({}));
+    let machine = Machine::logged_in(&broker);
+    machine.ok("gatehouse create shop; rm .config/gatehouse/tokens.json");
+    broker.kill();
+    let mut plugin = machine.start("echo started; exec gatehouse token shop", "started");
+    broker.run();
+    assert!(
+        plugin.wait(harness::wait::PATIENCE).unwrap().success(),
+        "{}",
+        plugin.log()
     );
 }
 
