@@ -14,7 +14,7 @@ pub enum TrafficRange {
     Day,
 }
 
-/// The requests to a cluster's applications and API, on all routers.
+/// The requests to a cluster's applications and API, on all routers. Each broker has what it has seen since its own start.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Traffic {
     /// The length of the range.
@@ -28,6 +28,8 @@ pub struct Traffic {
 /// One period.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TrafficPoint {
+    /// Its start.
+    pub time: String,
     /// Seconds from its start until now.
     pub age_seconds: u64,
     /// Requests per second.

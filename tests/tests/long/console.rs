@@ -76,10 +76,24 @@ fn every_page_and_state_works_by_keyboard_and_passes_axe() {
     tab.shows("#volumes", "No volumes");
     tab.inspect("cluster-empty");
 
+    let point = |minute: u32, age: u32| json!({"time": format!("2027-01-01T10:0{minute}:00Z"), "age_seconds": age});
+    let [old, restarted] = [json!([point(1, 70), point(2, 10)]), json!([point(3, 5)])]
+        .map(|it| json!({"range_seconds": 3600, "step_seconds": 60, "points": it}));
+    let merged = format!(
+        "import('/console/charts.js').then((it) => it.merged({old}, {restarted}).points.map((it) => it.age_seconds))"
+    );
+    assert_eq!(
+        tab.run(&merged),
+        json!([125, 65, 5]),
+        "another broker's shorter history adds to the chart"
+    );
+
     changes(&broker, &mut tab);
     troubles(&broker, &mut tab);
 
-    tab.press("Log out");
+    // As after a logout in another tab.
+    tab.run("localStorage.clear()");
+    tab.shows("h1", "Log in");
     tab.browser
         .call("Network.clearBrowserCookies", json!({}))
         .unwrap();
@@ -238,4 +252,6 @@ fn an_application_under_the_same_domain_cannot_act_as_the_user() {
     tab.open(&format!("https://{HOST}/callback?{code}"));
     tab.shows("#user", "ann@example.org");
     tab.shows("td", "shop");
+    tab.press("Log out");
+    tab.shows("h1", "Log in");
 }

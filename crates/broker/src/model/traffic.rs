@@ -6,7 +6,7 @@ use config::limits::LATENCY_BOUNDS;
 use serde::{Deserialize, Serialize};
 use tenant_api::{Traffic, TrafficPoint, TrafficRange};
 
-use crate::model::clock::Millis;
+use crate::model::clock::{Millis, rfc3339_seconds};
 
 const MINUTE: Millis = 60_000;
 /// Readings that are further apart say too little about when the requests came.
@@ -102,6 +102,7 @@ impl History {
             let rate = |count: u64| count as f64 * 1e3 / period.covered as f64;
             let timed: u64 = counts.latency_buckets.iter().sum();
             TrafficPoint {
+                time: rfc3339_seconds(*start),
                 age_seconds: (now - start) / 1000,
                 requests: rate(counts.requests),
                 client_errors: rate(counts.client_errors),

@@ -88,7 +88,7 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     tab.press("Add domain");
     tab.fill("domain", DOMAIN);
     tab.confirm("Add");
-    tab.shows("#domains", &format!("{DOMAIN} CNAME api-{id}.{ZONE}"));
+    // This name server resolves every name to the router, so only the TXT record is missing.
     tab.shows(
         "#domains",
         &format!("_gatehouse.{DOMAIN} TXT gatehouse-cluster="),

@@ -49,7 +49,7 @@ export async function call(method, path, body) {
   });
   const result = await response.json().catch(() => null);
   if (response.ok) return result;
-  if (response.status === 401 && token !== null && token === localStorage.getItem(TOKEN)) {
+  if (response.status === 401 && !path.startsWith("/login") && token === localStorage.getItem(TOKEN)) {
     setToken(null);
     dispatchEvent(new Event("logout"));
   }

@@ -1,7 +1,7 @@
 // Line charts of a cluster's traffic.
 
 import { h } from "./dom.js";
-import { number } from "./text.js";
+import { counted, number } from "./text.js";
 
 /**
  * @typedef {import("./types").Traffic} Traffic
@@ -21,12 +21,13 @@ const duration = (seconds) => (seconds < 1 ? `${number(seconds * 1000)} ms` : `$
  * @param {Line} line
  * @param {number} top
  */
-function pathOf({ points, range_seconds, step_seconds }, line, top) {
+function pathOf(traffic, line, top) {
+  const [{ points, step_seconds }, span] = [traffic, spanOf(traffic)];
   let [path, lastAge] = ["", Infinity];
   for (const point of points) {
     const value = line.value(point);
     if (value === null) continue;
-    const place = `${100 - (100 * point.age_seconds) / range_seconds} ${100 - (100 * value) / (top || 1)}`;
+    const place = `${100 - (100 * point.age_seconds) / span} ${100 - (100 * value) / (top || 1)}`;
     path += lastAge - point.age_seconds < 1.5 * step_seconds ? `L${place}` : `M${place}h0`;
     lastAge = point.age_seconds;
   }
@@ -53,7 +54,8 @@ function chart(traffic, title, format, lines) {
     const last = traffic.points.map(line.value).at(-1) ?? null;
     return h("span", { class: `legend ${line.tone}` }, `${line.name} ${last === null ? "–" : format(last)}`);
   });
-  const start = traffic.range_seconds > 3600 ? "24 hours ago" : "1 hour ago";
+  const span = spanOf(traffic);
+  const start = `${span < 3600 ? counted(span / 60, "minute") : counted(span / 3600, "hour")} ago`;
   return h(
     "figure",
     {},
@@ -62,6 +64,30 @@ function chart(traffic, title, format, lines) {
     svg,
     h("p", { class: "note row spread" }, h("span", {}, start), h("span", {}, "now")),
   );
+}
+
+/**
+ * Adds the periods that only an earlier response has. Each broker knows the traffic since its own start, and any of them may respond.
+ * @param {Traffic | undefined} earlier
+ * @param {Traffic} traffic
+ * @returns {Traffic}
+ */
+export function merged(earlier, traffic) {
+  const [first] = traffic.points;
+  if (earlier === undefined || earlier.step_seconds !== traffic.step_seconds) return traffic;
+  if (first === undefined) return earlier;
+  const now = Date.parse(first.time) / 1000 + first.age_seconds;
+  const older = earlier.points.filter((it) => it.time < first.time).map((it) => ({ ...it, age_seconds: now - Date.parse(it.time) / 1000 }));
+  return { ...traffic, points: [...older.filter((it) => it.age_seconds <= traffic.range_seconds), ...traffic.points] };
+}
+
+/**
+ * The seconds that the charts cover: less than the range while there is little data.
+ * @param {Traffic} traffic
+ */
+function spanOf({ points, range_seconds, step_seconds }) {
+  const unit = 4 * step_seconds;
+  return Math.min(range_seconds, unit * Math.max(1, Math.ceil((points[0]?.age_seconds ?? 0) / unit)));
 }
 
 /** @param {Traffic} traffic */

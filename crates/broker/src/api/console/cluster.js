@@ -2,7 +2,7 @@
 
 import * as actions from "./actions.js";
 import { call, pathOf } from "./api.js";
-import { charts } from "./charts.js";
+import { charts, merged } from "./charts.js";
 import { badge, button, h, heading, messageOf, render } from "./dom.js";
 import * as sections from "./sections.js";
 
@@ -57,6 +57,8 @@ export function clusterPage(account, name) {
   let [range, slowKey, slowAt, requests] = ["hour", "", 0, 0];
   /** @type {Context} */
   let context;
+  /** @type {import("./types").Traffic | undefined} */
+  let traffic;
 
   /**
    * Fills a section from a route of its own, whose failure leaves the other sections working.
@@ -80,8 +82,9 @@ export function clusterPage(account, name) {
     refresh().catch(() => null);
   };
 
-  /** @param {import("./types").Traffic} traffic */
-  const trafficSection = (traffic) => {
+  /** @param {import("./types").Traffic} response */
+  const trafficSection = (response) => {
+    traffic = merged(traffic, response);
     const ranges = [["hour", "Hour"], ["day", "Day"]].map(([value = "", text = ""]) => {
       const choose = () => {
         range = value;

@@ -100,6 +100,8 @@ function display(page) {
 }
 
 addEventListener("hashchange", () => show());
+// Another tab has logged in or out.
+addEventListener("storage", () => show());
 addEventListener("logout", () => show("Your session has ended. Log in again."));
 
 if (location.pathname === "/callback") {

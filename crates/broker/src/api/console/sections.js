@@ -35,10 +35,11 @@ function canChange({ account, cluster }) {
 }
 
 /** @param {Cluster} cluster */
-export function progress({ operation, restorable_until, state }) {
+export function progress({ operation, restorable_until, state, backups }) {
   if (operation.state === "in progress") return h("p", { class: "alert busy" }, `${sentence(operation.description)}…`);
   if (operation.state === "failed") {
-    return h("p", { class: "alert" }, operation.description, state === "failed" && ". Delete the cluster, and create it again.");
+    const advice = backups.length > 0 ? ". Its backups are intact: undelete it again." : ". Delete the cluster, and create it again.";
+    return h("p", { class: "alert" }, operation.description, state === "failed" && advice);
   }
   return restorable_until !== null && h("p", { class: "alert warn" }, `This cluster is deleted. You can undelete it until ${moment(restorable_until)}.`);
 }

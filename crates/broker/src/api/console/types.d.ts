@@ -51,6 +51,7 @@ export interface Credential { name: string; role: string; namespace: string | nu
 export interface Token { server: string; certificate_authority_data: string | null }
 
 export interface Point {
+  time: string;
   age_seconds: number;
   requests: number;
   client_errors: number;
