@@ -161,3 +161,15 @@ impl ResetSecret {
         hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reset_secret_of_the_first_start_is_kept() {
+        let parent = tempfile::tempdir().unwrap();
+        let sign = || hmac::sign(&ResetSecret::load(&parent.path().join("state")).0, b"");
+        assert_eq!(sign().as_ref(), sign().as_ref());
+    }
+}

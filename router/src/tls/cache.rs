@@ -102,8 +102,14 @@ impl Loaded {
     }
 }
 
-/// Replaces a file atomically, with mode 0600.
+/// Replaces a file atomically, with mode 0600. A missing directory is created with mode 0700.
 pub(crate) fn write_private(file: &Path, content: &[u8]) -> std::io::Result<()> {
+    if let Some(directory) = file.parent() {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)?;
+    }
     let mut replacement = Replacement::begin(file, 0o600)?;
     replacement.write_all(content)?;
     replacement.finish()
