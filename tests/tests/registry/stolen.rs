@@ -179,6 +179,7 @@ impl Attempt {
                     "/v1/zones",
                     "/v1/limits",
                     "/v1/client-ca/globex",
+                    "/v1/ports/globex",
                     HOST_OF_B,
                 ];
                 !as_a && (open.contains(&path) || own.contains(&path))

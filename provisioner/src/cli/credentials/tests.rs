@@ -50,6 +50,9 @@ impl Api {
                     &Vec::from_iter(command.line[3..].iter().map(String::as_str)),
                     &command.input,
                 )?,
+                Request::Call(Call::List(list), _) if list.fields == "metadata.name=shop" => {
+                    "shop\n".to_owned()
+                }
                 // Nothing is left terminating.
                 Request::Call(Call::List(list), _) if !list.columns.is_empty() => String::new(),
                 Request::Call(Call::List(list), _) => {
@@ -257,6 +260,11 @@ fn what_fails_half_way_leaves_no_credential() {
     };
     let error = create_jane(" --namespace shop", &folder, &mut api).unwrap_err();
     assert!(error.contains(r#"namespaces "shop" not found"#), "{error}");
+    let error = create_jane(" --namespace typo", &folder, &mut api).unwrap_err();
+    assert!(
+        error.contains("the namespace typo does not exist"),
+        "{error}"
+    );
     assert_eq!(api.of("ServiceAccount").count(), 0);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
 }
