@@ -135,8 +135,13 @@ fn commands(page: &str) -> impl Iterator<Item = Vec<String>> {
     let lines = lines.map(|it| it.split(" #").next().unwrap());
     let commands = lines.flat_map(|it| it.split("&&").flat_map(|it| it.split(" ; ")));
     commands.map(|it| {
-        let words = it.split_whitespace();
-        let words = words.take_while(|it| !["&", "||"].contains(it) && !it.starts_with('>'));
+        let mut is_quoted = false;
+        let words = it.split(move |it: char| {
+            is_quoted ^= it == '\'';
+            it.is_whitespace() && !is_quoted
+        });
+        let words = words.filter(|it| !it.is_empty());
+        let words = words.take_while(|it| !["&", "|", "||"].contains(it) && !it.starts_with('>'));
         words.map(|it| it.trim_matches('\'').to_owned()).collect()
     })
 }
