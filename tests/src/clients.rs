@@ -1,6 +1,7 @@
 //! Clients of an edge: raw ones that send exactly what they are told, and crowds that go on asking and count.
 
 pub mod any;
+pub mod blocking;
 pub mod browser;
 pub mod crowd;
 pub mod http1;

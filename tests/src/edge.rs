@@ -15,6 +15,8 @@ use anyhow::{Context, Result};
 
 use crate::address::Claim;
 use crate::ca::{Ca, KeyKind};
+use crate::clients::any::Version;
+use crate::clients::blocking::Client;
 use crate::clients::http1::{Connection, TlsClient};
 use crate::edge::router::Router;
 use crate::folder::{self, Folder};
@@ -289,6 +291,14 @@ impl Edge {
     /// If the handshake fails.
     pub fn connect(&self, name: &str) -> Result<Connection> {
         TlsClient::new(&self.ca, &["http/1.1"]).connect(self.https[0], name)
+    }
+
+    /// A connection of any HTTP version to the HTTPS listener. HTTP/3 needs [`Self::http3`].
+    ///
+    /// # Errors
+    /// If the handshake fails.
+    pub fn client(&self, version: Version, name: &str) -> Result<Client> {
+        Client::open(version, &self.ca, self.https[0], name)
     }
 
     /// Arguments with which curl reaches the HTTPS listener under a host's own name and port 443.

@@ -28,6 +28,11 @@ pub enum Version {
     H3,
 }
 
+impl Version {
+    /// All three.
+    pub const ALL: [Self; 3] = [Self::H1, Self::H2, Self::H3];
+}
+
 /// A request or response body.
 pub type Body = UnsyncBoxBody<Bytes, anyhow::Error>;
 
@@ -55,6 +60,7 @@ impl Client {
         let tls = |alpn| TlsClient::new(ca, &[alpn]);
         let tcp = async |alpn| {
             let tcp = TcpStream::connect(address).await?;
+            tcp.set_nodelay(true)?;
             let stream =
                 TlsConnector::from(tls(alpn).config()).connect(name.to_owned().try_into()?, tcp);
             anyhow::Ok(TokioIo::new(stream.await?))

@@ -1,10 +1,16 @@
 //! IP allow lists on routes that the router terminates.
 
+use harness::clients::any::{Version, body};
 use harness::clients::http1::TlsClient;
-use harness::clients::http2::{self, H2Connection};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
 use harness::wait;
+
+use crate::every_protocol::for_every_protocol;
+
+for_every_protocol! {
+    every_request_is_checked_against_the_current_list,
+}
 
 fn allow(edge: &Edge, range: &str) {
     let text = format!(
@@ -14,27 +20,28 @@ fn allow(edge: &Edge, range: &str) {
     edge.routes("acme", &text).unwrap();
 }
 
-#[test]
-fn every_request_is_checked_against_the_current_list() {
+fn every_request_is_checked_against_the_current_list(version: Version) {
     let mut edge = Edge::with_backend("allow", 9001).unwrap();
     edge.more = "trusted_proxies: [127.0.0.0/8]\n".into();
+    edge.http3 = true;
     allow(&edge, "127.0.0.0/8");
     let backend = Backend::answering(edge.port(9001), OK).unwrap();
     let mut router = edge.start().unwrap();
-    let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n");
-    let mut open = edge.connect(HOST).unwrap();
-    assert_eq!(open.exchange(&request).unwrap().status, 200);
+    let request = || {
+        http::Request::get(format!("https://{HOST}/"))
+            .header("x-forwarded-for", "192.0.2.1")
+            .body(body(""))
+            .unwrap()
+    };
+    let mut open = edge.client(version, HOST).unwrap();
+    assert_eq!(open.exchange(request()).unwrap().status(), 200);
 
     allow(&edge, "192.0.2.0/24");
     router.reload();
-    wait::until_true("403", || open.exchange(&request).unwrap().status == 403).unwrap();
+    wait::until_true("403", || open.exchange(request()).unwrap().status() == 403).unwrap();
     let forwarded = backend.count("GET");
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    let response = http2::run(async {
-        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        client.get(HOST, "/").await
-    });
-    assert_eq!(response.unwrap().status, 403);
+    let mut new = edge.client(version, HOST).unwrap();
+    assert_eq!(new.exchange(request()).unwrap().status(), 403);
     assert_eq!(backend.count("GET"), forwarded);
     let rejected = "router_refusals_total{reason=\"client-not-allowed\"}";
     router.wait_for_metric(rejected, 2).unwrap();

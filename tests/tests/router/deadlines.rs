@@ -3,11 +3,21 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use harness::clients::any::Version;
+use harness::clients::blocking::upload;
 use harness::clients::http1::TlsClient;
 use harness::clients::http2::{self, H2Connection};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
-use harness::tool::Tool;
+
+use crate::every_protocol::for_every_protocol;
+
+for_every_protocol! {
+    an_answer_that_moves_outlives_every_deadline,
+    a_response_that_falls_silent_outlives_the_other_idle_timeouts,
+    an_endpoint_that_never_answers_is_given_up,
+    a_body_that_never_comes_is_given_up,
+}
 
 /// Short against the answer below, long against a slow machine's hiccups between two bytes.
 const SHORT: &str = "timeouts: {response_head: 2s, body_idle: 2s, client_idle: 2s, request_head: 2s, upstream_idle: 2s}\n";
@@ -16,6 +26,7 @@ const SHORT: &str = "timeouts: {response_head: 2s, body_idle: 2s, client_idle: 2
 fn edge(label: &str) -> (Edge, Backend) {
     let mut edge = Edge::with_backend(label, 9001).unwrap();
     edge.more.push_str(SHORT);
+    edge.http3 = true;
     let backend = Backend::start(edge.port(9001), |client| {
         while let Some(head) = client.head()? {
             if head.windows(7).any(|part| part == b" /never") {
@@ -45,46 +56,27 @@ fn edge(label: &str) -> (Edge, Backend) {
     (edge, backend)
 }
 
-fn ask(edge: &Edge, version: &str, path: &str) -> String {
-    Tool::new("curl")
-        .args(["-sS", "--max-time", "60", version, "-w", " %{http_code}"])
-        .args(edge.curl(HOST).unwrap())
-        .args([format!("https://{HOST}{path}")])
-        .succeed()
-        .unwrap()
+fn get(version: Version, path: &str) -> (u16, String) {
+    let (edge, _backend) = edge("deadlines");
+    let _router = edge.start().unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
+    let response = client.get(&format!("https://{HOST}{path}")).unwrap();
+    (
+        response.status().into(),
+        String::from_utf8_lossy(response.body()).into(),
+    )
 }
 
-#[test]
-fn an_answer_that_moves_outlives_every_deadline() {
-    let (edge, _backend) = edge("moving");
-    let _router = edge.start().unwrap();
-    for version in ["--http1.1", "--http2"] {
-        let answer = ask(&edge, version, "/slow");
-        assert_eq!(
-            answer.trim(),
-            format!("{} 200", "x".repeat(20)),
-            "{version}"
-        );
-    }
+fn an_answer_that_moves_outlives_every_deadline(version: Version) {
+    assert_eq!(get(version, "/slow"), (200, "x".repeat(20)));
 }
 
-#[test]
-fn a_response_that_falls_silent_outlives_the_other_idle_timeouts() {
-    let (edge, _backend) = edge("watch");
-    let _router = edge.start().unwrap();
-    for version in ["--http1.1", "--http2"] {
-        assert_eq!(ask(&edge, version, "/watch").trim(), "xx 200", "{version}");
-    }
+fn a_response_that_falls_silent_outlives_the_other_idle_timeouts(version: Version) {
+    assert_eq!(get(version, "/watch"), (200, "xx".to_owned()));
 }
 
-#[test]
-fn an_endpoint_that_never_answers_is_given_up() {
-    let (edge, _backend) = edge("silent");
-    let _router = edge.start().unwrap();
-    for version in ["--http1.1", "--http2"] {
-        let answer = ask(&edge, version, "/never");
-        assert!(answer.trim().ends_with("504"), "{version}: {answer}");
-    }
+fn an_endpoint_that_never_answers_is_given_up(version: Version) {
+    assert_eq!(get(version, "/never").0, 504);
 }
 
 #[test]
@@ -99,13 +91,13 @@ fn a_client_that_never_finishes_its_head_is_told_so() {
     assert_eq!(backend.connections(), 0);
 }
 
-#[test]
-fn a_body_that_never_comes_is_given_up() {
+fn a_body_that_never_comes_is_given_up(version: Version) {
     let (edge, _backend) = edge("slow-body");
     let _router = edge.start().unwrap();
-    let mut connection = edge.connect(HOST).unwrap();
-    let request = format!("POST /never HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n\r\nhe");
-    assert_eq!(connection.exchange(request).unwrap().status, 408);
+    let request = http::Request::post(format!("https://{HOST}/never")).header("content-length", 5);
+    let request = request.body(upload(["he".into(), "".into()])).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
+    assert_eq!(client.exchange(request).unwrap().status(), 408);
 }
 
 #[test]

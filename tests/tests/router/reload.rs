@@ -1,10 +1,12 @@
 //! New files without a cut, bad files without a change, and a drain to the end.
 
+use std::io::Read as _;
 use std::sync::Mutex;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
 use harness::ca::KeyKind;
+use harness::clients::any::Version;
 use harness::clients::http1::{Connection, TlsClient};
 use harness::clients::load::Load;
 use harness::clients::websocket;
@@ -12,6 +14,13 @@ use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::{Backend, OK};
 use harness::servers::nginx::Ingress;
 use harness::{folder, wait};
+
+use crate::every_protocol::for_every_protocol;
+
+for_every_protocol! {
+    a_drain_ends_at_its_deadline,
+    a_download_outlasts_a_reload_and_a_drain,
+}
 
 const OTHER: &str = "other.acme.example.org";
 
@@ -394,19 +403,47 @@ fn an_answer_that_begins_during_a_drain_says_close() {
     assert!(router.process.wait(wait::PATIENCE).unwrap().success());
 }
 
-#[test]
-fn a_drain_ends_at_its_deadline() {
+fn a_drain_ends_at_its_deadline(version: Version) {
     let mut edge = Edge::with_backend("drain-deadline", 9001).unwrap();
     edge.more = "timeouts:\n  drain: 1s\n".into();
+    edge.http3 = true;
     // Nobody ever tells it to go on.
     let (_go_on, _backend) = gated(&edge);
     let mut router = edge.start().unwrap();
-    let mut stuck = edge.connect(HOST).unwrap();
-    stuck.send(get(HOST)).unwrap();
-    stuck.take_through(b"begins;").unwrap();
+    let client = edge.client(version, HOST).unwrap();
+    let mut stuck = client.download(&format!("https://{HOST}/")).unwrap();
+    stuck.body_mut().read_exact(&mut [0; 7]).unwrap();
     router.terminate();
     router.process.wait(wait::PATIENCE).unwrap();
-    assert_eq!(stuck.rest().unwrap(), b"", "cut, without a made-up end");
+    let began = Instant::now();
+    stuck.body_mut().read(&mut [0]).unwrap_err();
+    assert!(began.elapsed() < wait::PATIENCE, "the client was not told");
+}
+
+fn a_download_outlasts_a_reload_and_a_drain(version: Version) {
+    let mut edge = Edge::with_backend("drain-download", 9001).unwrap();
+    edge.http3 = true;
+    let (go_on, _backend) = gated(&edge);
+    let mut router = edge.start().unwrap();
+    let _idle = edge.client(version, HOST).unwrap();
+    let client = edge.client(version, HOST).unwrap();
+    let mut busy = client.download(&format!("https://{HOST}/")).unwrap();
+    edge.routes("acme", "tenant: acme\nupstreams: {}\nroutes: []\n")
+        .unwrap();
+    router
+        .wait_for_metric("router_snapshot_generation ", 2)
+        .unwrap();
+    router.terminate();
+    wait::until_true("new connections to be refused", || {
+        edge.client(version, HOST).is_err()
+    })
+    .unwrap();
+    go_on.send(()).unwrap();
+    assert_eq!(
+        std::io::read_to_string(busy.body_mut()).unwrap(),
+        "begins;ends"
+    );
+    assert!(router.process.wait(wait::PATIENCE).unwrap().success());
 }
 
 #[test]

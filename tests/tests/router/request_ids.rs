@@ -1,8 +1,7 @@
 //! `X-Request-Id` and `traceparent`: the same values at the endpoint, in the response and in the access log.
 
 use harness::ca::KeyKind;
-use harness::clients::http1::TlsClient;
-use harness::clients::http2::{self, H2Connection};
+use harness::clients::any::{Version, body};
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::Backend;
 use harness::servers::http2::Http2Backend;
@@ -20,6 +19,7 @@ const BOTH: &str = "tracing: {request_id: true, traceparent: true}\n";
 fn edge(more: &str) -> (Edge, Backend, Http2Backend) {
     let mut edge = Edge::new("request-ids").unwrap();
     edge.more = more.into();
+    edge.http3 = true;
     edge.certificate("acme", &["*.acme.example.org"], KeyKind::Ecdsa)
         .unwrap();
     let second = Upstream {
@@ -59,32 +59,22 @@ fn edge(more: &str) -> (Edge, Backend, Http2Backend) {
     (edge, one.unwrap(), two.unwrap())
 }
 
-/// By HTTP/1.1 and by HTTP/2: the values in the response's head, and its body.
-fn exchanges(edge: &Edge, host: &str) -> [(String, String); 2] {
-    let fields = NAMES.into_iter().zip(SENT);
-    let lines: String = fields
-        .clone()
-        .map(|(name, value)| format!("{name}: {value}\r\n"))
-        .collect();
-    let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n{lines}\r\n");
-    let one = edge.connect(host).unwrap().exchange(request).unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    let two = http2::run(async {
-        let mut client = H2Connection::open(&tls, edge.https[0], host).await?;
-        let request = http::Request::get(format!("https://{host}/"));
-        let request = fields.fold(request, |it, (name, value)| it.header(name, value));
-        http2::read(client.start(request.body(())?).await?).await
-    });
-    let two = two.unwrap();
-    let of_two = NAMES.iter().flat_map(|it| two.headers.get_all(*it));
-    let of_two: Vec<_> = of_two.map(|it| it.to_str().unwrap()).collect();
-    [
+/// For each version of HTTP: the values in the response's head, and its body.
+fn exchanges(edge: &Edge, host: &str) -> [(String, String); 3] {
+    Version::ALL.map(|version| {
+        let mut request = http::Request::get(format!("https://{host}/"));
+        for (name, value) in NAMES.into_iter().zip(SENT) {
+            request = request.header(name, value);
+        }
+        let mut client = edge.client(version, host).unwrap();
+        let response = client.exchange(request.body(body("")).unwrap()).unwrap();
+        let values = NAMES.iter().flat_map(|it| response.headers().get_all(*it));
+        let values = Vec::from_iter(values.map(|it| it.to_str().unwrap()));
         (
-            NAMES.map(|it| one.header_values(it)).concat().join(" "),
-            one.text(),
-        ),
-        (of_two.join(" "), String::from_utf8_lossy(&two.body).into()),
-    ]
+            values.join(" "),
+            String::from_utf8_lossy(response.body()).into(),
+        )
+    })
 }
 
 #[test]

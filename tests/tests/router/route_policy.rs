@@ -2,22 +2,26 @@
 
 use std::time::Instant;
 
-use harness::clients::http1::TlsClient;
-use harness::clients::http2::{self, H2Connection, H2Response};
+use bytes::Bytes;
+use harness::clients::any::{Version, body};
+use harness::clients::blocking::upload;
 use harness::edge::router::Router;
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
 use harness::servers::http2::Http2Backend;
 use harness::{folder, wait};
+use http::{Request, Response};
 
 const OVER_HTTP2: &str = "h2.acme.example.org";
-/// Whether the client uses HTTP/2, and the host, which selects the endpoint's version.
-type Path = (bool, &'static str);
-const PATHS: [Path; 4] = [
-    (false, HOST),
-    (true, HOST),
-    (false, OVER_HTTP2),
-    (true, OVER_HTTP2),
+/// The client's version, and the host, which selects the endpoint's version.
+type Path = (Version, &'static str);
+const PATHS: [Path; 6] = [
+    (Version::H1, HOST),
+    (Version::H2, HOST),
+    (Version::H3, HOST),
+    (Version::H1, OVER_HTTP2),
+    (Version::H2, OVER_HTTP2),
+    (Version::H3, OVER_HTTP2),
 ];
 const CDN: &str = "trusted_cdns: [{addresses: [127.0.0.0/8], header: Cdn-Client}]\n";
 const HSTS: &str = "strict-transport-security";
@@ -43,6 +47,7 @@ impl Site {
         let mut edge = Edge::with_backend("route-policy", 9001).unwrap();
         edge.more = settings.into();
         edge.workers = 2;
+        edge.http3 = true;
         write_routes(&edge, 9001, options);
         folder::write(&edge.folder().join("page.html"), "first").unwrap();
         let one = Backend::start(edge.port(9001), |it| {
@@ -91,65 +96,30 @@ impl Site {
         }
     }
 
-    /// A POST on a new connection. Without `content-length` in `headers`, the body's length is not declared.
+    /// A POST on a new connection. Without `content-length` in `headers`, the body's length is not declared. An empty chunk stalls it.
     fn post(
         &self,
-        (is_http2, host): Path,
+        (version, host): Path,
         target: &str,
         headers: &[(&str, &str)],
         chunks: &[usize],
-    ) -> anyhow::Result<H2Response> {
-        if is_http2 {
-            let tls = TlsClient::new(&self.edge.ca, &["h2"]);
-            return http2::run(async {
-                let client = H2Connection::open(&tls, self.edge.https[0], host).await?;
-                let request = http::Request::post(format!("https://{host}{target}"));
-                let request = headers
-                    .iter()
-                    .fold(request, |it, (name, value)| it.header(*name, *value));
-                let mut ready = client.requests.clone().ready().await?;
-                let (response, mut body) =
-                    ready.send_request(request.body(())?, chunks.is_empty())?;
-                for (at, size) in chunks.iter().enumerate() {
-                    body.send_data("x".repeat(*size).into(), at + 1 == chunks.len())?;
-                }
-                http2::read(response).await
-            });
+    ) -> anyhow::Result<Response<Bytes>> {
+        let mut request = Request::post(format!("https://{host}{target}"));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
         }
-        let mut request = format!("POST {target} HTTP/1.1\r\nHost: {host}\r\n");
-        request.extend(
-            headers
-                .iter()
-                .map(|(name, value)| format!("{name}: {value}\r\n")),
-        );
-        if chunks.is_empty() || request.contains("content-length") {
-            request += &format!("\r\n{}", "x".repeat(chunks.iter().sum()));
-        } else {
-            request += "Transfer-Encoding: chunked\r\n\r\n";
-            request.extend(
-                chunks
-                    .iter()
-                    .map(|it| format!("{it:x}\r\n{}\r\n", "x".repeat(*it))),
-            );
-            request += "0\r\n\r\n";
-        }
-        let response = self.edge.connect(host)?.exchange(request)?;
-        let mut headers = http::HeaderMap::new();
-        for (name, value) in &response.headers {
-            headers.append(
-                name.parse::<http::HeaderName>()?,
-                value.parse::<http::HeaderValue>()?,
-            );
-        }
-        Ok(H2Response {
-            status: response.status,
-            headers,
-            body: response.body,
-            trailers: None,
-        })
+        let body = match chunks {
+            [] => body(""),
+            _ => upload(Vec::from_iter(
+                chunks.iter().map(|it| "x".repeat(*it).into()),
+            )),
+        };
+        self.edge
+            .client(version, host)?
+            .exchange(request.body(body)?)
     }
 
-    fn as_client(&self, path: Path, client: &str) -> H2Response {
+    fn as_client(&self, path: Path, client: &str) -> Response<Bytes> {
         self.post(path, "/", &[("cdn-client", client)], &[])
             .unwrap()
     }
@@ -162,8 +132,8 @@ fn headers_are_set_and_removed() {
     let site = Site::start("tracing: {request_id: true}\n", options);
     for path in PATHS {
         let sent = ["x-edge", "x_edge", "x-debug"].map(|it| (it, "theirs"));
-        let H2Response { headers, body, .. } = site.post(path, "/", &sent, &[]).unwrap();
-        let seen = String::from_utf8(body).unwrap();
+        let response = site.post(path, "/", &sent, &[]).unwrap();
+        let (headers, seen) = (response.headers(), String::from_utf8_lossy(response.body()));
         assert!(
             seen.contains("x-edge: ours") && !seen.contains("theirs"),
             "{seen}"
@@ -179,15 +149,15 @@ fn only_a_trusted_cdn_can_name_the_client() {
     let site = Site::start(CDN, "deny: [192.0.2.1]");
     let direct = Site::start(&CDN.replace("127.", "10."), "deny: [127.0.0.0/8]");
     for path in PATHS {
-        assert_eq!(site.as_client(path, "192.0.2.2, 192.0.2.1").status, 403);
-        assert_eq!(site.as_client(path, "unknown").status, 400);
-        let seen = String::from_utf8(site.as_client(path, "192.0.2.2").body).unwrap();
+        assert_eq!(site.as_client(path, "192.0.2.2, 192.0.2.1").status(), 403);
+        assert_eq!(site.as_client(path, "unknown").status(), 400);
+        let seen = String::from_utf8(site.as_client(path, "192.0.2.2").body().to_vec()).unwrap();
         assert!(seen.contains("x-forwarded-for: 192.0.2.2\r\n"), "{seen}");
-        assert_eq!(direct.as_client(path, "192.0.2.2").status, 403);
+        assert_eq!(direct.as_client(path, "192.0.2.2").status(), 403);
     }
     let hop_by_hop = [("cdn-client", "192.0.2.1"), ("connection", "cdn-client")];
     assert_eq!(
-        site.post(PATHS[0], "/", &hop_by_hop, &[]).unwrap().status,
+        site.post(PATHS[0], "/", &hop_by_hop, &[]).unwrap().status(),
         403
     );
     site.router
@@ -206,14 +176,15 @@ fn each_client_has_one_rate_over_all_workers() {
         wait::until_true("eight rejections", || {
             let client = format!("2001:db8:{network}::{:x}", served + limited);
             let response = site.as_client(path, &client);
-            served += u64::from(response.status == 200);
-            limited += u64::from(response.status == 429 && response.headers["retry-after"] == "1");
+            served += u64::from(response.status() == 200);
+            limited +=
+                u64::from(response.status() == 429 && response.headers()["retry-after"] == "1");
             limited == 8
         })
         .unwrap();
         assert!((1..=1 + started.elapsed().as_secs()).contains(&served));
         assert_eq!(
-            site.as_client(path, &format!("192.0.2.{network}")).status,
+            site.as_client(path, &format!("192.0.2.{network}")).status(),
             200
         );
     }
@@ -227,7 +198,7 @@ fn a_client_that_awaits_each_response_is_slowed_and_not_rejected() {
     );
     wait::until_true("a delayed request", || {
         for path in PATHS.into_iter().chain(PATHS) {
-            assert_eq!(site.as_client(path, "192.0.2.1").status, 200);
+            assert_eq!(site.as_client(path, "192.0.2.1").status(), 200);
         }
         site.router.log().contains("client-rate-limit")
     })
@@ -256,15 +227,15 @@ fn open_connections_still_count_after_the_endpoints_change() {
     write_routes(&site.edge, 9003, "client_connections: 1, hsts: 1d");
     site.router.reload();
     wait::until_true("the new endpoint", || {
-        site.as_client(PATHS[0], "192.0.2.2").body == b"ok"
+        site.as_client(PATHS[0], "192.0.2.2").body() == "ok"
     })
     .unwrap();
     for path in PATHS {
-        assert_eq!(site.as_client(path, "192.0.2.1").status, 429, "{path:?}");
+        assert_eq!(site.as_client(path, "192.0.2.1").status(), 429, "{path:?}");
     }
     drop(watches);
     for path in PATHS {
-        wait::until_true("200", || site.as_client(path, "192.0.2.1").status == 200).unwrap();
+        wait::until_true("200", || site.as_client(path, "192.0.2.1").status() == 200).unwrap();
     }
 }
 
@@ -281,7 +252,7 @@ fn the_lower_body_limit_applies_with_and_without_a_length() {
                 let length = size.to_string();
                 for headers in [vec![("content-length", length.as_str())], vec![]] {
                     let response = site.post(path, "/", &headers, &[1000, size - 1000]);
-                    assert_eq!(response.unwrap().status, status, "{path:?} {headers:?}");
+                    assert_eq!(response.unwrap().status(), status, "{path:?} {headers:?}");
                 }
             }
         }
@@ -295,7 +266,7 @@ fn the_shorter_timeout_applies() {
         let settings = format!("timeouts: {{response_head: {operator}}}\n");
         let site = Site::start(&settings, &format!("response_head_timeout: {own}"));
         for path in PATHS {
-            assert_eq!(site.post(path, "/hang", &[], &[]).unwrap().status, 504);
+            assert_eq!(site.post(path, "/hang", &[], &[]).unwrap().status(), 504);
         }
     }
 }
@@ -312,9 +283,9 @@ fn idle_transfers_end_after_the_timeouts_of_the_route() {
             .wait_for_log(&[agent.as_str(), "upstream-stalled"])
             .unwrap();
     }
-    for host in [HOST, OVER_HTTP2] {
-        let response = site.post((false, host), "/", &[("content-length", "2")], &[1]);
-        assert_eq!(response.unwrap().status, 408);
+    for path in PATHS {
+        let response = site.post(path, "/", &[("content-length", "2")], &[1, 0]);
+        assert_eq!(response.unwrap().status(), 408, "{path:?}");
     }
     let mut socket = site.edge.connect(HOST).unwrap();
     socket
@@ -338,18 +309,24 @@ fn an_error_page_is_reloaded_and_a_tenant_cannot_change_it() {
     );
     for path in PATHS {
         let response = site.post(path, "/", &[], &[]).unwrap();
-        assert_eq!((response.status, &response.body[..]), (403, &b"first"[..]));
-        assert_eq!(response.headers["content-type"], "text/html; charset=utf-8");
         assert_eq!(
-            response.headers["proxy-status"],
+            (response.status().as_u16(), &response.body()[..]),
+            (403, &b"first"[..])
+        );
+        assert_eq!(
+            response.headers()["content-type"],
+            "text/html; charset=utf-8"
+        );
+        assert_eq!(
+            response.headers()["proxy-status"],
             "gatehouse; error=proxy_internal_response"
         );
-        assert_eq!(response.headers[HSTS], "max-age=86400");
+        assert_eq!(response.headers()[HSTS], "max-age=86400");
     }
     folder::write(&site.edge.folder().join("page.html"), "second").unwrap();
     site.router.reload();
     wait::until_true("the new page", || {
-        site.post(PATHS[0], "/", &[], &[]).unwrap().body == b"second"
+        site.post(PATHS[0], "/", &[], &[]).unwrap().body() == "second"
     })
     .unwrap();
 }

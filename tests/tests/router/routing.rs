@@ -1,15 +1,25 @@
 //! Which request goes where: by the host of each request, never by the connection.
 
 use harness::ca::KeyKind;
-use harness::clients::http1::TlsClient;
-use harness::clients::http2::{self, H2Connection};
+use harness::clients::any::{Version, body};
+use harness::clients::blocking::Client;
 use harness::edge::router;
 use harness::edge::{Edge, Upstream, route_file};
 use harness::servers::backend::Backend;
 
+use crate::every_protocol::for_every_protocol;
+
+for_every_protocol! {
+    exact_names_suffixes_and_the_longest_match,
+    an_unknown_host_gets_404_without_a_word_about_the_inside,
+    a_host_that_the_certificate_does_not_cover_is_misdirected,
+    requests_on_one_connection_go_where_each_of_them_says,
+}
+
 /// An edge with a certificate for `*.example.org` and `*.k8s.example.org`.
 fn edge(label: &str) -> Edge {
-    let edge = Edge::new(label).unwrap();
+    let mut edge = Edge::new(label).unwrap();
+    edge.http3 = true;
     edge.certificate(
         "wild",
         &["*.example.org", "*.k8s.example.org", "example.org"],
@@ -32,22 +42,15 @@ fn tenant(edge: &Edge, name: &str, port: u16, hosts: &[&str]) -> Backend {
     Backend::answering(edge.port(port), answer).unwrap()
 }
 
-fn ask(edge: &Edge, host: &str) -> (u16, String) {
-    let sni = host
-        .split(':')
-        .next()
-        .unwrap_or(host)
-        .trim_end_matches('.')
-        .to_ascii_lowercase();
-    let mut connection = edge.connect(&sni).unwrap();
-    let response = connection
-        .exchange(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"))
-        .unwrap();
-    (response.status, response.text())
+fn get(client: &mut Client, host: &str) -> (u16, String) {
+    let response = client.get(&format!("https://{host}/")).unwrap();
+    (
+        response.status().into(),
+        String::from_utf8_lossy(response.body()).into(),
+    )
 }
 
-#[test]
-fn exact_names_suffixes_and_the_longest_match() {
+fn exact_names_suffixes_and_the_longest_match(version: Version) {
     let edge = edge("routing");
     let _backends = [
         tenant(
@@ -99,7 +102,9 @@ fn exact_names_suffixes_and_the_longest_match() {
         ("z-b-apps-9.k8s.example.org", "narrow"),
         ("a-b-apps-9.k8s.example.org", "one"),
     ] {
-        assert_eq!(ask(&edge, host), (200, owner.to_owned()), "{host}");
+        let name = host.split(':').next().unwrap().to_ascii_lowercase();
+        let mut client = edge.client(version, &name).unwrap();
+        assert_eq!(get(&mut client, host), (200, owner.to_owned()), "{host}");
     }
     // The star stands for at least one character, and never for a dot.
     for host in [
@@ -107,30 +112,20 @@ fn exact_names_suffixes_and_the_longest_match() {
         "x-apps-77.k8s.example.org",
         "x-apps-8.k8s.example.org",
     ] {
-        let mut connection = edge.connect("a-apps-7.k8s.example.org").unwrap();
-        let response = connection
-            .exchange(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"))
-            .unwrap();
-        assert!(
-            matches!(response.status, 400 | 404),
-            "{host}: {}",
-            response.status
-        );
+        let mut client = edge.client(version, "a-apps-7.k8s.example.org").unwrap();
+        let (status, _) = get(&mut client, host);
+        assert!(matches!(status, 400 | 404), "{host}: {status}");
     }
 }
 
-#[test]
-fn an_unknown_host_gets_404_without_a_word_about_the_inside() {
+fn an_unknown_host_gets_404_without_a_word_about_the_inside(version: Version) {
     let edge = edge("routing-unknown");
     let backend = tenant(&edge, "acme", 9001, &["shop.example.org"]);
     let _router = edge.start().unwrap();
-    let mut connection = edge.connect("nobody.example.org").unwrap();
-    let response = connection
-        .exchange("GET / HTTP/1.1\r\nHost: nobody.example.org\r\n\r\n")
-        .unwrap();
-    assert_eq!(response.status, 404);
-    let whole =
-        String::from_utf8_lossy(&response.head).to_lowercase() + &response.text().to_lowercase();
+    let mut client = edge.client(version, "nobody.example.org").unwrap();
+    let response = client.get("https://nobody.example.org/").unwrap();
+    assert_eq!(response.status(), 404);
+    let whole = format!("{response:?}").to_lowercase();
     for inside in [
         "acme",
         "shop",
@@ -144,15 +139,12 @@ fn an_unknown_host_gets_404_without_a_word_about_the_inside() {
     }
     assert_eq!(backend.connections(), 0);
     // The connection is as good as before.
-    let next = connection
-        .exchange("GET / HTTP/1.1\r\nHost: shop.example.org\r\n\r\n")
-        .unwrap();
-    assert_eq!((next.status, next.text()), (200, "acme".into()));
+    assert_eq!(get(&mut client, "shop.example.org"), (200, "acme".into()));
 }
 
-#[test]
-fn a_host_that_the_certificate_does_not_cover_is_misdirected() {
-    let edge = Edge::new("routing-421").unwrap();
+fn a_host_that_the_certificate_does_not_cover_is_misdirected(version: Version) {
+    let mut edge = Edge::new("routing-421").unwrap();
+    edge.http3 = true;
     edge.certificate("acme", &["shop.acme.example.org"], KeyKind::Ecdsa)
         .unwrap();
     edge.certificate("globex", &["shop.globex.example.org"], KeyKind::Ecdsa)
@@ -161,36 +153,18 @@ fn a_host_that_the_certificate_does_not_cover_is_misdirected() {
     let globex = tenant(&edge, "globex", 9002, &["shop.globex.example.org"]);
     let _router = edge.start().unwrap();
 
-    let mut connection = edge.connect("shop.acme.example.org").unwrap();
+    let mut client = edge.client(version, "shop.acme.example.org").unwrap();
     for host in ["shop.globex.example.org", "nobody.example.org"] {
-        let answer = connection
-            .exchange(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"))
-            .unwrap();
-        assert_eq!(answer.status, 421, "{host} on a connection for acme");
-        if answer.closes() {
-            connection = edge.connect("shop.acme.example.org").unwrap();
-        }
+        assert_eq!(
+            get(&mut client, host).0,
+            421,
+            "{host} on a connection for acme"
+        );
+        assert_eq!(
+            get(&mut client, "shop.acme.example.org"),
+            (200, "acme".into())
+        );
     }
-    let own = connection
-        .exchange("GET / HTTP/1.1\r\nHost: shop.acme.example.org\r\n\r\n")
-        .unwrap();
-    assert_eq!((own.status, own.text()), (200, "acme".into()));
-
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut connection =
-            H2Connection::open(&tls, edge.https[0], "shop.acme.example.org").await?;
-        assert_eq!(
-            connection.get("shop.globex.example.org", "/").await?.status,
-            421
-        );
-        assert_eq!(
-            connection.get("shop.acme.example.org", "/").await?.status,
-            200
-        );
-        Ok(())
-    })
-    .unwrap();
     assert_eq!(
         globex.connections(),
         0,
@@ -199,33 +173,21 @@ fn a_host_that_the_certificate_does_not_cover_is_misdirected() {
     assert_eq!(acme.count("GET / HTTP/1.1"), 2);
 }
 
-#[test]
-fn requests_on_one_connection_go_where_each_of_them_says() {
+fn requests_on_one_connection_go_where_each_of_them_says(version: Version) {
     let edge = edge("routing-shared");
     let acme = tenant(&edge, "acme", 9001, &["acme.example.org"]);
     let globex = tenant(&edge, "globex", 9002, &["globex.example.org"]);
     let _router = edge.start().unwrap();
     let order = ["acme", "globex", "globex", "acme", "globex", "acme"];
 
-    let mut connection = edge.connect("acme.example.org").unwrap();
+    let mut client = edge.client(version, "acme.example.org").unwrap();
     for name in order {
-        let request = format!("GET / HTTP/1.1\r\nHost: {name}.example.org\r\n\r\n");
-        assert_eq!(connection.exchange(request).unwrap().text(), name);
+        assert_eq!(
+            get(&mut client, &format!("{name}.example.org")),
+            (200, name.into())
+        );
     }
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut connection = H2Connection::open(&tls, edge.https[0], "acme.example.org").await?;
-        for name in order {
-            let response = connection.get(&format!("{name}.example.org"), "/").await?;
-            assert_eq!(
-                (response.status, response.body.as_slice()),
-                (200, name.as_bytes())
-            );
-        }
-        Ok(())
-    })
-    .unwrap();
-    assert_eq!((acme.count("GET / "), globex.count("GET / ")), (6, 6));
+    assert_eq!((acme.count("GET / "), globex.count("GET / ")), (3, 3));
     assert_eq!(
         acme.count("globex"),
         0,
@@ -244,19 +206,12 @@ fn an_authority_that_contradicts_host_is_refused_over_http2() {
     let acme = tenant(&edge, "acme", 9001, &["acme.example.org"]);
     let globex = tenant(&edge, "globex", 9002, &["globex.example.org"]);
     let _router = edge.start().unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut connection = H2Connection::open(&tls, edge.https[0], "acme.example.org").await?;
-        let request = http::Request::get("https://acme.example.org/")
-            .header("host", "globex.example.org")
-            .body(())?;
-        let pending = connection.start(request).await?;
-        if let Ok(response) = http2::read(pending).await {
-            assert_eq!(response.status, 400);
-        }
-        Ok(())
-    })
-    .unwrap();
+    let mut client = edge.client(Version::H2, "acme.example.org").unwrap();
+    let request =
+        http::Request::get("https://acme.example.org/").header("host", "globex.example.org");
+    if let Ok(response) = client.exchange(request.body(body("")).unwrap()) {
+        assert_eq!(response.status(), 400);
+    }
     assert_eq!(acme.connections() + globex.connections(), 0);
 }
 

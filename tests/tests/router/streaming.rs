@@ -2,11 +2,21 @@
 
 use std::io::Read;
 
-use harness::clients::http1::Connection;
+use harness::clients::any::Version;
+use harness::clients::blocking::{Download, upload};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
 use harness::servers::nginx::pattern;
 use harness::wait;
+
+use crate::every_protocol::for_every_protocol;
+
+for_every_protocol! {
+    a_large_download_streams_in_flat_memory,
+    a_large_upload_streams_in_flat_memory,
+    a_client_that_does_not_read_makes_the_backend_wait,
+    a_watch_delivers_each_piece_as_it_comes,
+}
 
 /// Bytes of the large bodies below.
 const MUCH: u64 = 200 * 1024 * 1024;
@@ -14,9 +24,22 @@ const MUCH: u64 = 200 * 1024 * 1024;
 /// How much memory the router may gain while they pass: far below a body, far above its buffers.
 const LITTLE: u64 = 32 * 1024 * 1024;
 
-#[test]
-fn a_large_download_streams_in_flat_memory() {
-    let edge = Edge::with_backend("forward-download", 9001).unwrap();
+fn edge(label: &str) -> Edge {
+    let mut edge = Edge::with_backend(label, 9001).unwrap();
+    edge.http3 = true;
+    edge
+}
+
+fn download(edge: &Edge, version: Version) -> Download {
+    let client = edge.client(version, HOST).unwrap();
+    client
+        .download(&format!("https://{HOST}/"))
+        .unwrap()
+        .into_body()
+}
+
+fn a_large_download_streams_in_flat_memory(version: Version) {
+    let edge = edge("forward-download");
     let _backend = Backend::start(edge.port(9001), |conversation| {
         let piece = pattern(1024 * 1024);
         while conversation.request()?.is_some() {
@@ -29,11 +52,7 @@ fn a_large_download_streams_in_flat_memory() {
     })
     .unwrap();
     let router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    client
-        .send(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-        .unwrap();
-    client.take_through(b"\r\n\r\n").unwrap();
+    let mut client = download(&edge, version);
     let before = router.process.resident_bytes().unwrap();
     let piece = pattern(1024 * 1024);
     let mut got = vec![0; piece.len()];
@@ -50,9 +69,8 @@ fn a_large_download_streams_in_flat_memory() {
     );
 }
 
-#[test]
-fn a_large_upload_streams_in_flat_memory() {
-    let edge = Edge::with_backend("forward-upload", 9001).unwrap();
+fn a_large_upload_streams_in_flat_memory(version: Version) {
+    let edge = edge("forward-upload");
     let _backend = Backend::start(edge.port(9001), |conversation| {
         while conversation.head()?.is_some() {
             conversation.swallow(MUCH)?;
@@ -62,20 +80,18 @@ fn a_large_upload_streams_in_flat_memory() {
     })
     .unwrap();
     let router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    client
-        .send(format!(
-            "POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {MUCH}\r\n\r\n"
-        ))
-        .unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     let before = router.process.resident_bytes().unwrap();
-    let piece = pattern(1024 * 1024);
+    let pieces = std::iter::repeat_n(pattern(1024 * 1024).into(), (MUCH >> 20) as usize);
+    let request = http::Request::post(format!("https://{HOST}/")).header("content-length", MUCH);
+    let sending = std::thread::spawn(move || client.exchange(request.body(upload(pieces))?));
     let mut most = before;
-    for _ in 0..MUCH / (1024 * 1024) {
-        client.send(&piece).unwrap();
+    wait::until_true("the upload", || {
         most = most.max(router.process.resident_bytes().unwrap());
-    }
-    assert_eq!(client.response("POST").unwrap().text(), "ok");
+        sending.is_finished()
+    })
+    .unwrap();
+    assert_eq!(sending.join().unwrap().unwrap().body(), "ok");
     assert!(
         most - before < LITTLE,
         "grew by {} KiB",
@@ -83,9 +99,8 @@ fn a_large_upload_streams_in_flat_memory() {
     );
 }
 
-#[test]
-fn a_client_that_does_not_read_makes_the_backend_wait() {
-    let mut edge = Edge::with_backend("forward-backpressure", 9001).unwrap();
+fn a_client_that_does_not_read_makes_the_backend_wait(version: Version) {
+    let mut edge = edge("forward-backpressure");
     edge.more = "timeouts:\n  body_idle: 10m\n".into();
     let sent = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
     let counted = std::sync::Arc::clone(&sent);
@@ -101,10 +116,7 @@ fn a_client_that_does_not_read_makes_the_backend_wait() {
     .unwrap();
     let router = edge.start().unwrap();
     let before = router.process.resident_bytes().unwrap();
-    let mut client: Connection = edge.connect(HOST).unwrap();
-    client
-        .send(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-        .unwrap();
+    let _unread = download(&edge, version);
     // Until nothing moves any more: the same count twenty looks in a row.
     let (mut last, mut same) = (0, 0);
     wait::until_true("the backend to be held up", || {
@@ -126,9 +138,8 @@ fn a_client_that_does_not_read_makes_the_backend_wait() {
     assert!(grown < LITTLE, "grew by {} KiB", grown / 1024);
 }
 
-#[test]
-fn a_watch_delivers_each_piece_as_it_comes() {
-    let edge = Edge::with_backend("forward-watch", 9001).unwrap();
+fn a_watch_delivers_each_piece_as_it_comes(version: Version) {
+    let edge = edge("forward-watch");
     let (go_on, gate) = std::sync::mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
     let backend = Backend::start(edge.port(9001), move |conversation| {
@@ -144,14 +155,11 @@ fn a_watch_delivers_each_piece_as_it_comes() {
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    client
-        .send(format!("GET /watch HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-        .unwrap();
+    let mut client = download(&edge, version);
     for number in 0..5 {
-        client
-            .take_through(format!("event {number}\r\n").as_bytes())
-            .unwrap();
+        let mut event = [0; 7];
+        client.read_exact(&mut event).unwrap();
+        assert_eq!(event, format!("event {number}").as_bytes());
         go_on.send(()).unwrap();
     }
     drop(client);

@@ -3,6 +3,8 @@
 use std::time::Instant;
 
 use harness::ca::KeyKind;
+use harness::clients::any::Version;
+use harness::clients::blocking::Download;
 use harness::clients::http1::{Connection, Response, TlsClient};
 use harness::clients::http2::{self, H2Connection};
 use harness::edge::upgradable::Upgradable;
@@ -11,6 +13,20 @@ use harness::servers::backend::Backend;
 use harness::servers::http2::Http2Backend;
 use harness::wait;
 
+use crate::every_protocol::for_every_protocol;
+
+for_every_protocol! {
+    a_hung_backend_cannot_take_every_client_connection,
+    limits_on_requests_and_connections_are_exact_over_all_workers,
+    requests_over_the_rate_get_429,
+    only_the_operator_raises_a_limit,
+    a_watch_does_not_keep_an_old_snapshot,
+    an_upstreams_requests_stay_counted_when_its_endpoints_change,
+    traffic_is_counted_by_tenant_over_all_workers,
+    requests_of_the_old_process_stay_counted_after_an_upgrade,
+    an_upgrade_grants_no_new_burst,
+}
+
 /// A second upstream of the tenant that owns [`HOST`].
 const SIBLING: &str = "api.acme.example.org";
 /// A host of another tenant.
@@ -18,7 +34,8 @@ const NEIGHBOUR: &str = "www.globex.example.org";
 
 /// Two tenants. `tenant` and `upstream` are more fields for acme's route file and for the upstream of [`HOST`].
 fn two_tenants(label: &str, tenant: &str, upstream: &str) -> (Edge, Backend) {
-    let edge = Edge::new(label).unwrap();
+    let mut edge = Edge::new(label).unwrap();
+    edge.http3 = true;
     edge.certificate("all", &[HOST, SIBLING, NEIGHBOUR], KeyKind::Ecdsa)
         .unwrap();
     let backend = Backend::hanging(edge.port(9001)).unwrap();
@@ -63,6 +80,18 @@ pub(crate) fn watch(edge: &Edge, host: &str) -> Result<Connection, String> {
     }
 }
 
+fn response(edge: &Edge, version: Version, host: &str) -> http::Response<bytes::Bytes> {
+    let mut client = edge.client(version, host).unwrap();
+    client.get(&format!("https://{host}/")).unwrap()
+}
+
+/// Opens a watch of [`HOST`], unless it is rejected.
+fn hold(edge: &Edge, version: Version) -> Option<Download> {
+    let client = edge.client(version, HOST).unwrap();
+    let response = client.download(&format!("https://{HOST}/watch")).unwrap();
+    (response.status() == 200).then(|| response.into_body())
+}
+
 fn limited(limit: &str) -> String {
     format!("router_tenant_limited_total{{tenant=\"acme\",limit=\"{limit}\"}}")
 }
@@ -98,22 +127,20 @@ fn a_hung_backend_cannot_take_every_file_descriptor() {
     .unwrap();
 }
 
-#[test]
-fn a_hung_backend_cannot_take_every_client_connection() {
+fn a_hung_backend_cannot_take_every_client_connection(version: Version) {
     let (mut edge, _backend) = two_tenants("limit-clients", "", "");
     edge.more = "limits: {connections: 20}\n".into();
     let router = edge.start().unwrap();
-    let watches: Vec<_> = (0..15).filter_map(|_| watch(&edge, HOST).ok()).collect();
+    let watches: Vec<_> = (0..15).filter_map(|_| hold(&edge, version)).collect();
     assert_eq!(watches.len(), 10);
-    assert_eq!(get(&edge, NEIGHBOUR).status, 200);
+    assert_eq!(response(&edge, version, NEIGHBOUR).status(), 200);
     assert_eq!(router.metric(&limited("tenant-request-share")).unwrap(), 5);
     router
         .wait_for_log(&["WARN", "over a limit", "acme"])
         .unwrap();
 }
 
-#[test]
-fn limits_on_requests_and_connections_are_exact_over_all_workers() {
+fn limits_on_requests_and_connections_are_exact_over_all_workers(version: Version) {
     for (field, name) in [("requests", "request"), ("connections", "connection")] {
         let limits = format!("limits: {{{field}: 4}}");
         for (level, tenant, upstream, sibling) in [
@@ -123,19 +150,29 @@ fn limits_on_requests_and_connections_are_exact_over_all_workers() {
             let (mut edge, _backend) = two_tenants("limit-exact", tenant, upstream);
             edge.workers = 3;
             let router = edge.start().unwrap();
-            let mut watches: Vec<_> = (0..4).map(|_| watch(&edge, HOST).unwrap()).collect();
-            let rejected = get(&edge, HOST);
+            let mut watches: Vec<_> = (0..4).map(|_| hold(&edge, version).unwrap()).collect();
+            let rejected = response(&edge, version, HOST);
             assert_eq!(
-                (rejected.status, rejected.header("retry-after")),
-                (503, Some("1"))
+                (
+                    rejected.status().as_u16(),
+                    rejected.headers()["retry-after"].as_bytes()
+                ),
+                (503, &b"1"[..])
             );
             let limit = format!("{level}-{name}-limit");
             assert_eq!(router.metric(&limited(&limit)).unwrap(), 1, "{limit}");
             router.wait_for_log(&["access", &limit, "acme"]).unwrap();
-            assert_eq!(get(&edge, SIBLING).status, sibling, "{limit}");
-            assert_eq!(get(&edge, NEIGHBOUR).status, 200, "{limit}");
+            assert_eq!(
+                response(&edge, version, SIBLING).status(),
+                sibling,
+                "{limit}"
+            );
+            assert_eq!(response(&edge, version, NEIGHBOUR).status(), 200, "{limit}");
             watches.pop();
-            wait::until_true("the slot to be free", || get(&edge, HOST).status == 200).unwrap();
+            wait::until_true("the slot to be free", || {
+                response(&edge, version, HOST).status() == 200
+            })
+            .unwrap();
         }
     }
 }
@@ -170,8 +207,7 @@ fn http2_connections_count_while_they_carry_a_request() {
     }
 }
 
-#[test]
-fn requests_over_the_rate_get_429() {
+fn requests_over_the_rate_get_429(version: Version) {
     let limits = "limits: {requests_per_second: 3}";
     for (limit, tenant, upstream) in [
         ("tenant-rate-limit", limits, ""),
@@ -180,31 +216,35 @@ fn requests_over_the_rate_get_429() {
         let (edge, backend) = two_tenants("limit-rate", tenant, upstream);
         let router = edge.start().unwrap();
         let started = Instant::now();
-        let mut client = edge.connect(HOST).unwrap();
-        let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+        let mut client = edge.client(version, HOST).unwrap();
         let rejected = wait::until("a rejection", wait::PATIENCE, || {
-            Some(client.exchange(&request).unwrap()).filter(|it| it.status != 200)
+            Some(client.get(&format!("https://{HOST}/")).unwrap()).filter(|it| it.status() != 200)
         })
         .unwrap();
         assert_eq!(
-            (rejected.status, rejected.header("retry-after")),
-            (429, Some("1"))
+            (
+                rejected.status().as_u16(),
+                rejected.headers()["retry-after"].as_bytes()
+            ),
+            (429, &b"1"[..])
         );
         let allowed = 3..=3 * (started.elapsed().as_secs() as usize + 2);
         assert!(allowed.contains(&backend.count("GET / ")));
         assert_eq!(router.metric(&limited(limit)).unwrap(), 1);
-        assert_eq!(get(&edge, NEIGHBOUR).status, 200);
-        wait::until_true("the rate to refill", || get(&edge, HOST).status == 200).unwrap();
+        assert_eq!(response(&edge, version, NEIGHBOUR).status(), 200);
+        wait::until_true("the rate to refill", || {
+            response(&edge, version, HOST).status() == 200
+        })
+        .unwrap();
     }
 }
 
-#[test]
-fn only_the_operator_raises_a_limit() {
+fn only_the_operator_raises_a_limit(version: Version) {
     let (mut edge, _backend) = two_tenants("limit-operator", "limits: {requests: 100}", "");
     edge.more = "limits: {per_tenant: {requests: 1}}\n".into();
     let router = edge.start().unwrap();
-    let _first = watch(&edge, HOST).unwrap();
-    assert_eq!(get(&edge, HOST).status, 503);
+    let _first = hold(&edge, version).unwrap();
+    assert_eq!(response(&edge, version, HOST).status(), 503);
     edge.more =
         "limits: {per_tenant: {requests: 1}, tenants: {acme: {per_tenant: {requests: 2}}}}\n"
             .into();
@@ -212,48 +252,45 @@ fn only_the_operator_raises_a_limit() {
     router
         .wait_for_metric("router_snapshot_generation ", 2)
         .unwrap();
-    let _second = watch(&edge, HOST).unwrap();
-    assert_eq!(get(&edge, HOST).status, 503);
+    let _second = hold(&edge, version).unwrap();
+    assert_eq!(response(&edge, version, HOST).status(), 503);
 }
 
-#[test]
-fn a_watch_does_not_keep_an_old_snapshot() {
+fn a_watch_does_not_keep_an_old_snapshot(version: Version) {
     let (edge, _backend) = two_tenants("limit-snapshots", "", "");
     let router = edge.start().unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        let request = http::Request::get(format!("https://{HOST}/watch")).body(())?;
-        let _stream = client.start(request).await?.await?;
-        let _connection = watch(&edge, HOST).unwrap();
-        write_acme(&edge, 9002, "", "");
-        router.wait_for_metric("router_snapshot_generation ", 2)?;
-        router.wait_for_metric("router_snapshots_retained ", 0)?;
-        router.wait_for_metric(
+    let _watch = hold(&edge, version).unwrap();
+    write_acme(&edge, 9002, "", "");
+    for (metric, value) in [
+        ("router_snapshot_generation ", 2),
+        ("router_snapshots_retained ", 0),
+        (
             "router_tenant_upstream_connections_open{tenant=\"acme\"}",
-            2,
-        )
-    })
-    .unwrap();
+            1,
+        ),
+    ] {
+        router.wait_for_metric(metric, value).unwrap();
+    }
 }
 
-#[test]
-fn an_upstreams_requests_stay_counted_when_its_endpoints_change() {
+fn an_upstreams_requests_stay_counted_when_its_endpoints_change(version: Version) {
     let (edge, _backend) = two_tenants("limit-reload", "", "limits: {requests: 1}");
     let _next = Backend::hanging(edge.port(9002)).unwrap();
     let router = edge.start().unwrap();
-    let held = watch(&edge, HOST).unwrap();
+    let held = hold(&edge, version).unwrap();
     write_acme(&edge, 9002, "", "limits: {requests: 1}");
     router
         .wait_for_metric("router_snapshot_generation ", 2)
         .unwrap();
-    assert_eq!(get(&edge, HOST).status, 503);
+    assert_eq!(response(&edge, version, HOST).status(), 503);
     drop(held);
-    wait::until_true("the slot to be free", || get(&edge, HOST).status == 200).unwrap();
+    wait::until_true("the slot to be free", || {
+        response(&edge, version, HOST).status() == 200
+    })
+    .unwrap();
 }
 
-#[test]
-fn traffic_is_counted_by_tenant_over_all_workers() {
+fn traffic_is_counted_by_tenant_over_all_workers(version: Version) {
     let (mut edge, _backend) = two_tenants("traffic", "", "");
     let _broken = Backend::answering(
         edge.port(9002),
@@ -264,7 +301,7 @@ fn traffic_is_counted_by_tenant_over_all_workers() {
     edge.workers = 3;
     let router = edge.start().unwrap();
     for host in [HOST, NEIGHBOUR, NEIGHBOUR].repeat(5) {
-        get(&edge, host);
+        response(&edge, version, host);
     }
     for (sample, count) in [
         (r#"requests_total{tenant="acme",status="5xx"}"#, 5),
@@ -284,36 +321,36 @@ fn traffic_is_counted_by_tenant_over_all_workers() {
     assert_eq!(first("/status/routes?failing=true")["state"], "failing");
 }
 
-#[test]
-fn requests_of_the_old_process_stay_counted_after_an_upgrade() {
+fn requests_of_the_old_process_stay_counted_after_an_upgrade(version: Version) {
     let limit = "limits: {requests: 2}";
     for (tenant, upstream) in [(limit, ""), ("", limit)] {
         let (mut edge, _backend) = two_tenants("limit-upgrade", tenant, upstream);
         edge.more = "timeouts: {drain: 10m}\n".into();
         let mut router = Upgradable::start(&edge).unwrap();
-        let old = [(); 2].map(|()| watch(&edge, HOST).unwrap());
+        let old = [(); 2].map(|()| hold(&edge, version).unwrap());
         router.upgrade().unwrap();
         let mut new = Vec::new();
         for request in old {
             for _ in 0..5 {
                 assert_eq!(
-                    [HOST, NEIGHBOUR].map(|it| get(&edge, it).status),
+                    [HOST, NEIGHBOUR].map(|it| response(&edge, version, it).status()),
                     [503, 200]
                 );
             }
             drop(request);
-            new.push(
-                wait::until("a free slot", wait::PATIENCE, || watch(&edge, HOST).ok()).unwrap(),
-            );
+            new.push(wait::until("a free slot", wait::PATIENCE, || hold(&edge, version)).unwrap());
         }
     }
 }
 
-#[test]
-fn an_upgrade_grants_no_new_burst() {
+fn an_upgrade_grants_no_new_burst(version: Version) {
     let (edge, _backend) = two_tenants("rate-upgrade", "limits: {requests_per_second: 10}", "");
     let mut router = Upgradable::start(&edge).unwrap();
-    let burst = || (0..15).filter(|_| get(&edge, HOST).status == 200).count();
+    let burst = || {
+        (0..15)
+            .filter(|_| response(&edge, version, HOST).status() == 200)
+            .count()
+    };
     let (start, before) = (Instant::now(), burst());
     router.upgrade().unwrap();
     let served = before + burst();
