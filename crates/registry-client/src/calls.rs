@@ -15,7 +15,7 @@ use super::{Answer, Client, ClientError, DEADLINE, Events, MAX_ANSWER, MAX_LIST,
 use crate::limits::{LimitsPage, LimitsSpec, TenantLimits};
 use crate::mutual_tls::{ClientCa, ClientCaRotated, EndpointRoutes, ProbeSpec, Probed};
 use crate::ports::{PortLease, Ports};
-use crate::traffic::Traffic;
+use crate::traffic::RouterTraffic;
 use crate::types::{
     Announced, Announcement, Health, HostCoverage, Instance, Instances, NewToken, Revoked, Route,
     RouteSpec, Routes, Token, TokenSpec, Tokens, Zone, ZonePut, ZoneSpec, ZoneTaken, Zones,
@@ -289,7 +289,7 @@ impl Client {
     }
 
     /// The traffic of all tenants on this registry's router.
-    pub async fn traffic(&self) -> Result<Traffic, ClientError> {
+    pub async fn traffic(&self) -> Result<RouterTraffic, ClientError> {
         /// Enough for 100,000 tenants.
         const MAX_BYTES: usize = 32 << 20;
         let question = plain(Method::GET, "/v1/traffic".to_owned());

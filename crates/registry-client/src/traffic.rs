@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 /// One router's counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Traffic {
+pub struct RouterTraffic {
     /// The tenants that have had traffic.
     pub tenants: Vec<TenantTraffic>,
 }

@@ -8,7 +8,7 @@ use broker::model::record::{Domain, Drift};
 use broker::model::traffic::{Counts, Reading};
 use config::cluster::ClusterSpec;
 use config::roles::Role;
-use registry_client::traffic::{TenantTraffic, Traffic};
+use registry_client::traffic::{RouterTraffic, TenantTraffic};
 
 use crate::model::problem::{Code, Owner};
 use crate::operations::{Preview, Status};
@@ -101,7 +101,7 @@ pub(super) fn of<'a>(
 }
 
 /// A cluster is a tenant of the routers.
-pub(super) fn reading((router, traffic): (String, Option<Traffic>)) -> Reading {
+pub(super) fn reading((router, traffic): (String, Option<RouterTraffic>)) -> Reading {
     let counts = |it: TenantTraffic| {
         let counts = Counts {
             requests: it.requests,

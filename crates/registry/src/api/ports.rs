@@ -54,6 +54,11 @@ pub(super) async fn lease(
         let detail = "a credential with a scope cannot lease ports";
         return Err(Problem::forbidden(reason::OUTSIDE_SCOPE, detail));
     }
+    if request.port == Some(0) {
+        return Err(Problem::invalid(
+            "port: must be 1 to 65535; leave it out for any free port".to_owned(),
+        ));
+    }
     let lease = Lease {
         tenant,
         like: &valid::host(&request.like)?,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::State;
-use registry_client::traffic::Traffic;
+use registry_client::traffic::RouterTraffic;
 
 use super::extract::{Json, NoQuery};
 use super::responses::Always;
@@ -15,14 +15,14 @@ use crate::problem::Problem;
 /// Reads the traffic of all tenants
 ///
 /// For operators. Each router counts only its own requests.
-#[utoipa::path(get, path = "/v1/traffic", tag = "limits", responses((status = 200, body = Traffic), Always))]
+#[utoipa::path(get, path = "/v1/traffic", tag = "limits", responses((status = 200, body = RouterTraffic), Always))]
 pub(super) async fn traffic(
     State(api): State<Arc<Api>>,
     Extension(caller): Extension<Caller>,
     _: NoQuery,
-) -> Result<Json<Traffic>, Problem> {
+) -> Result<Json<RouterTraffic>, Problem> {
     valid::operator(&caller)?;
     let tenants = tokio::task::spawn_blocking(move || api.endpoints.traffic()).await;
     let tenants = tenants.map_err(|_| Problem::internal())?;
-    Ok(Json(Traffic { tenants }))
+    Ok(Json(RouterTraffic { tenants }))
 }
