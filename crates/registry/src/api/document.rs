@@ -12,7 +12,7 @@ use crate::auth::guard::OPEN_PATHS;
 const LABEL: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
 /// A port, a name, or a star and a suffix of at least two labels. The last label is no number.
 const HOST: &str = "^tcp:[1-9][0-9]{0,4}$|^(\\*-[A-Za-z0-9]([A-Za-z0-9-]{0,58}[A-Za-z0-9])?\\.|\\*\\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\\.)?\
-    ([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\\.)*[A-Za-z]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$";
+    ([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\\.)*[A-Za-z]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\\.?$";
 /// An address and a port. What the pattern cannot say (groups of IPv6, ports above 65535) is said by
 /// the refusal.
 const ENDPOINT: &str = "^([0-9]{1,3}(\\.[0-9]{1,3}){3}|\\[[0-9a-fA-F:.]{2,45}\\]):[1-9][0-9]{0,4}$";
