@@ -278,6 +278,33 @@ fn a_name_can_be_reused_and_every_deleted_cluster_stays_restorable() {
 }
 
 #[test]
+fn a_request_that_races_with_a_deletion_is_a_conflict() {
+    let broker = start(json!({}));
+    let users = [(); 8].map(|()| broker.log_in("acme"));
+    let requests = [
+        ("PATCH", SHOP.to_owned()),
+        ("PUT", format!("{SHOP}/credentials/ci")),
+    ];
+    for _ in 0..10 {
+        create(&users[0], &json!({}));
+        let held = broker.world.block(Verb::Destroy, "");
+        users[0].call("DELETE", SHOP, &Value::Null).expect(200);
+        held.wait_for_hit();
+        std::thread::scope(|scope| {
+            for (user, (method, path)) in users.iter().zip(requests.iter().cycle()) {
+                scope.spawn(move || {
+                    for _ in 0..20 {
+                        user.call(method, path, &json!({})).expect(409);
+                    }
+                });
+            }
+            drop(held);
+        });
+        users[0].reaches(SHOP, "deleted");
+    }
+}
+
+#[test]
 fn a_purge_under_way_leaves_the_new_holder_of_the_name_alone() {
     let broker = start(json!({"backups": {"undelete_within": "0s"}}));
     broker.world.state().allows_data_loss = true;

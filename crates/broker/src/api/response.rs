@@ -19,7 +19,7 @@ pub(super) fn error(status: StatusCode, description: &str) -> Response {
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         let (status, code) = match self {
-            Self::Invalid(_) => (StatusCode::BAD_REQUEST, None),
+            Self::Invalid(_) | Self::NoInstance => (StatusCode::BAD_REQUEST, None),
             Self::NotFound(_) => (StatusCode::NOT_FOUND, None),
             Self::Gone(_) => (StatusCode::GONE, None),
             Self::Conflict(_) => (StatusCode::CONFLICT, None),

@@ -12,6 +12,9 @@ pub enum Rejection {
     /// The object no longer exists.
     #[error("{0}")]
     Gone(String),
+    /// The instance to update or bind is deleted, never existed, or is another account's.
+    #[error("there is no service instance with this ID")]
+    NoInstance,
     /// The ID is in use with other attributes.
     #[error("{0}")]
     Conflict(String),

@@ -62,9 +62,7 @@ pub(crate) async fn bind(
             .instance(address.account, address.instance_id)
             .await?;
         let cluster = cluster.filter(|it| it.phase != Phase::Deleted);
-        let cluster = cluster.ok_or_else(|| {
-            Rejection::Invalid("there is no service instance with this ID".to_owned())
-        })?;
+        let cluster = cluster.ok_or(Rejection::NoInstance)?;
         let all: Vec<Binding> = transaction.all(&keys::binding(&cluster.name, "")).await?;
         let named = |id: &str| all.iter().find(|it| it.id == id);
         let access = match wanted {

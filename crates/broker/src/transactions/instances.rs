@@ -138,7 +138,7 @@ pub(crate) async fn update(
     loop {
         let mut transaction = broker.transaction();
         let before = live(&mut transaction, account, id).await?;
-        let before = before.ok_or_else(|| Rejection::Invalid(UNKNOWN.to_owned()))?;
+        let before = before.ok_or(Rejection::NoInstance)?;
         let mut cluster = before.clone();
         orders::update(&mut cluster, &change(&before), &broker.plans, clock::now())?;
         if commit(broker, transaction, Some(&before), &cluster).await? {

@@ -48,6 +48,13 @@ impl From<Rejection> for Error {
         let status = match rejection {
             Rejection::Invalid(_) => StatusCode::BAD_REQUEST,
             Rejection::NotFound(_) | Rejection::Gone(_) => StatusCode::NOT_FOUND,
+            // The handler found the cluster, so its deletion has finished since.
+            Rejection::NoInstance => {
+                return Self::new(
+                    StatusCode::CONFLICT,
+                    "the cluster is deleted: undelete it first",
+                );
+            }
             Rejection::Conflict(_) | Rejection::Busy => StatusCode::CONFLICT,
             Rejection::Unprocessable(_) | Rejection::AsyncRequired | Rejection::StaleCatalog => {
                 StatusCode::UNPROCESSABLE_ENTITY
