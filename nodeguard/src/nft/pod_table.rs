@@ -57,13 +57,14 @@ impl PodTable {
     pub fn apply(&mut self, trees: &Trees) -> Result<(), NftError> {
         let (mut batch, previous) = (Batch::new(), self.roots.take());
         if previous.is_none() {
+            self.commit(&messages::claim(self.flags))?;
             self.chains.clear();
             self.next_number = self
                 .listed_chains()?
                 .into_iter()
                 .max()
                 .map_or(0, |it| it + 1);
-            messages::table(&mut batch, self.flags);
+            messages::base_chains(&mut batch);
         }
         let (mut chains, mut numbers) = (HashMap::new(), Vec::new());
         for switch in &trees.switches {

@@ -208,6 +208,25 @@ fn a_policy_applies_to_the_nodes_own_connections_only_through_a_node_port() {
     }
 }
 
+/// An older release leaves such a table.
+#[test]
+fn a_table_that_lacks_a_base_chain_is_taken_over() {
+    let (network, mut random) = (PodNetwork::new().unwrap(), Random(9));
+    let cluster = random.cluster();
+    let trees = compile(&cluster).unwrap();
+    for chain in ["s0", "forward"] {
+        let mut previous = open(&network, Ownership::IfPersistent);
+        previous.apply(&trees).unwrap();
+        drop(previous);
+        network
+            .nft(&format!("delete chain inet nodeguard-pods {chain}"))
+            .unwrap();
+        let mut table = open(&network, Ownership::IfPersistent);
+        table.apply(&trees).unwrap();
+        compare(&network, &cluster, &mut random);
+    }
+}
+
 #[test]
 fn flushed_rules_are_restored_and_outlive_their_process() {
     let (network, mut random) = (PodNetwork::new().unwrap(), Random(8));

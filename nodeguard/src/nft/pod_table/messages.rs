@@ -33,11 +33,17 @@ pub(super) fn number(name: &str) -> Option<usize> {
     name.strip_prefix('s')?.parse().ok()
 }
 
-/// Creates the table and its base chains, or takes them over.
-pub(super) fn table(batch: &mut Batch, flags: u32) {
-    push(batch, message::NEWTABLE, flag::CREATE, |it| {
+/// Creates the table, or takes it over. The kernel adds no base chain in the transaction that changes a table's owner.
+pub(super) fn claim(flags: u32) -> Batch {
+    let mut batch = Batch::new();
+    push(&mut batch, message::NEWTABLE, flag::CREATE, |it| {
         it.number(table::FLAGS, flags)
     });
+    batch
+}
+
+/// Adds those that are missing.
+pub(super) fn base_chains(batch: &mut Batch) {
     for (name, number) in [
         (BASE, chain::FORWARD),
         (&name(NODE_PORT_CHAIN), chain::POSTROUTING),
