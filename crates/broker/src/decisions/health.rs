@@ -108,6 +108,10 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
             health.claims.insert(slot.name.clone(), bounded(&claims));
         }
     }
+    // A host that was set aside while the clock was ahead would stay until that date.
+    for kept in &mut cluster.kept_hosts {
+        kept.since = since(Some(kept.since));
+    }
     cluster.check_at = match health.problems.is_empty() {
         true => after(now, every),
         false => after(now, every.min(UNHEALTHY_EVERY)),
