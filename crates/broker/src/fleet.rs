@@ -194,7 +194,8 @@ pub(crate) fn condition(cluster: &Cluster, at: &Situation<'_>) -> Condition {
         Some(_)
             if !cluster.is_healthy()
                 || notices::stranded(cluster).next().is_some()
-                || volumes::at_risk(cluster, at).next().is_some() =>
+                || volumes::at_risk(cluster, at).next().is_some()
+                || volumes::is_report_stale(cluster, at) =>
         {
             Condition::Unhealthy
         }

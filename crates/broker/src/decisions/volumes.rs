@@ -56,6 +56,14 @@ pub(crate) fn at_risk<'a>(
         .filter(is_at_risk)
 }
 
+/// Whether [`at_risk`] may miss a volume: no backup has reported for too long, or the last one ran while the clock was ahead.
+pub(crate) fn is_report_stale(cluster: &Cluster, at: &Situation<'_>) -> bool {
+    let (volumes, gap) = (&cluster.volumes, longest_gap(&at.config.backups, false));
+    let has_report = cluster.phase == Phase::Running && volumes.exist && volumes.last_run > 0;
+    let is_from_future = volumes.last_run > at.now + LONGEST_GAP;
+    has_report && gap.is_some_and(|it| is_from_future || after(volumes.last_run, it) < at.now)
+}
+
 fn deadline(volume: &VolumeBackup, config: &Backups) -> Millis {
     longest_gap(config, volume.is_frequent).map_or(Millis::MAX, |it| after(volume.since, it))
 }
@@ -221,6 +229,23 @@ mod tests {
             );
         }
         assert_eq!(oldest(&cluster), Some(MONDAY + HOUR));
+    }
+
+    #[test]
+    fn a_cluster_with_volumes_needs_a_recent_report_from_this_clock() {
+        let mut cluster = fixtures::running();
+        record(&mut cluster, &report([]), true, &fixtures::at(MONDAY));
+        let times = [
+            MONDAY - HOUR,
+            MONDAY - MINUTE,
+            MONDAY + HOUR,
+            MONDAY + 100 * HOUR,
+        ];
+        for (exist, expected) in [(false, [false; 4]), (true, [true, false, false, true])] {
+            cluster.volumes.exist = exist;
+            let stale = times.map(|now| is_report_stale(&cluster, &fixtures::at(now)));
+            assert_eq!(stale, expected);
+        }
     }
 
     #[test]

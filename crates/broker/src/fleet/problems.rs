@@ -96,6 +96,11 @@ impl Reporter<'_> {
             let text = notices::without_backup(volume, volume.failure.as_ref().map(|it| &*it[0]));
             problems.push(problem("backup", 0, &text));
         }
+        if volumes::is_report_stale(cluster, &self.at) {
+            let text =
+                "no recent backup of its volumes is recorded: check the broker's clock and log";
+            problems.push(problem("backup", 0, text));
+        }
         if cluster
             .volumes
             .repaired
