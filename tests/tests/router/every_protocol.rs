@@ -1,12 +1,15 @@
 //! What holds for clients of HTTP/1.1, HTTP/2 and HTTP/3 alike.
 
 use anyhow::Result;
-use harness::clients::any::{Version, body};
+use harness::clients::any::{self, Version, body};
 use harness::clients::blocking::Client;
+use harness::clients::http2::run;
 use harness::edge::router::Router;
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
+use harness::wait;
 use http::Request;
+use http_body_util::BodyExt as _;
 
 /// Turns each function that takes a [`Version`] into three tests.
 macro_rules! for_every_protocol {
@@ -37,6 +40,7 @@ for_every_protocol! {
     a_request_is_forwarded_logged_and_counted,
     the_router_answers_for_unknown_hosts_and_dead_endpoints,
     a_cut_response_is_an_error,
+    a_cancelled_request_ends_at_the_endpoint,
     head_and_informational_responses_keep_the_connection_usable,
     a_head_over_the_limit_reaches_no_endpoint,
     alt_svc_is_the_routers_own,
@@ -135,6 +139,33 @@ fn a_cut_response_is_an_error(version: Version) {
     })
     .unwrap();
     assert!(site.client().unwrap().get(&url("/")).is_err());
+}
+
+/// The client stays open, so only the stream tells the router.
+fn a_cancelled_request_ends_at_the_endpoint(version: Version) {
+    let site = Site::start(version).unwrap();
+    let backend = Backend::start(site.edge.port(9001), |conversation| {
+        conversation.request()?;
+        conversation.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n")?;
+        conversation.until_closed()
+    })
+    .unwrap();
+    run(async {
+        let mut client =
+            any::Client::open(version, &site.edge.ca, site.edge.https[0], HOST).await?;
+        let mut response = client
+            .send(Request::get(url("/watch")).body(body(""))?)
+            .await?;
+        assert_eq!(response.frame().await.unwrap()?.into_data().unwrap(), "ok");
+        drop(response);
+        tokio::task::spawn_blocking(move || {
+            wait::until_true("the endpoint's connection to close", || {
+                backend.closed() == 1
+            })
+        })
+        .await?
+    })
+    .unwrap();
 }
 
 fn head_and_informational_responses_keep_the_connection_usable(version: Version) {
