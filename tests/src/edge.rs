@@ -298,7 +298,7 @@ impl Edge {
     /// # Errors
     /// If the handshake fails.
     pub fn client(&self, version: Version, name: &str) -> Result<Client> {
-        Client::open(version, &self.ca, self.https[0], name)
+        Client::open(&version.tls(&self.ca), self.https[0], name)
     }
 
     /// Arguments with which curl reaches the HTTPS listener under a host's own name and port 443.

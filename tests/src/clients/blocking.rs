@@ -3,19 +3,21 @@
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, mpsc};
 use std::task::{Context, Poll};
 use std::thread;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
 use tokio::runtime::{Builder, Handle};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinHandle;
 
-use super::any::{self, Body, Version, body};
-use crate::ca::Ca;
+use super::any::{self, Body, Interim, body};
+use super::http1::TlsClient;
 use crate::wait::PATIENCE;
 
 /// Drives all connections, also between calls.
@@ -41,16 +43,22 @@ pub struct Download {
     body: Body,
     unread: Bytes,
     /// An HTTP/3 connection closes with its last client.
-    _connection: Client,
+    _connection: Option<Client>,
+}
+
+/// A request whose final response has not been read. Its client must stay open.
+pub struct Pending {
+    interim: mpsc::Receiver<Response<()>>,
+    response: JoinHandle<Result<Response<Body>>>,
 }
 
 impl Client {
-    /// Connects.
+    /// Connects with the version that `tls` offers.
     ///
     /// # Errors
     /// If a handshake fails.
-    pub fn open(version: Version, ca: &Ca, address: SocketAddr, name: &str) -> Result<Self> {
-        wait(any::Client::open(version, ca, address, name)).map(Self)
+    pub fn open(tls: &TlsClient, address: SocketAddr, name: &str) -> Result<Self> {
+        wait(any::Client::open(tls, address, name)).map(Self)
     }
 
     /// Sends the connection's last request, and returns with the response head.
@@ -58,12 +66,22 @@ impl Client {
     /// # Errors
     /// If there is none.
     pub fn download(mut self, url: &str) -> Result<Response<Download>> {
-        let response = wait(self.0.send(Request::get(url).body(body(""))?))?;
-        Ok(response.map(|body| Download {
-            body,
-            unread: Bytes::new(),
-            _connection: self,
+        let response = self.start(Request::get(url).body(body(""))?)?.head()?;
+        Ok(response.map(|download| Download {
+            _connection: Some(self),
+            ..download
         }))
+    }
+
+    /// Starts a request with an absolute URL.
+    ///
+    /// # Errors
+    /// If the connection has ended.
+    pub fn start(&mut self, mut request: Request<Body>) -> Result<Pending> {
+        let (sender, interim) = mpsc::channel();
+        request.extensions_mut().insert(Interim(sender));
+        let response = RUNTIME.spawn(wait(self.0.start(request))?);
+        Ok(Pending { interim, response })
     }
 
     /// Sends a request with an absolute URL, and reads the whole response.
@@ -80,6 +98,37 @@ impl Client {
     /// If the response is incomplete.
     pub fn get(&mut self, url: &str) -> Result<Response<Bytes>> {
         wait(self.0.get(url))
+    }
+}
+
+impl Pending {
+    /// The next interim (1xx) response.
+    ///
+    /// # Errors
+    /// If the final response comes instead, or none.
+    pub fn interim(&self) -> Result<Response<()>> {
+        Ok(self.interim.recv_timeout(PATIENCE)?)
+    }
+
+    /// Returns with the head of the final response.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn head(self) -> Result<Response<Download>> {
+        let response = wait(async { self.response.await? })?;
+        Ok(response.map(|body| Download {
+            body,
+            unread: Bytes::new(),
+            _connection: None,
+        }))
+    }
+
+    /// Reads the whole final response.
+    ///
+    /// # Errors
+    /// If it is incomplete.
+    pub fn response(self) -> Result<Response<Bytes>> {
+        wait(async { any::collect(self.response.await??).await })
     }
 }
 
@@ -117,5 +166,51 @@ impl<I: Iterator<Item = Bytes> + Unpin> hyper::body::Body for Upload<I> {
             return Poll::Pending;
         }
         Poll::Ready(self.0.next().map(|it| Ok(Frame::data(it))))
+    }
+}
+
+/// Writes a request body while its request runs. Dropping it ends the body.
+pub struct Uploader(UnboundedSender<Result<Frame<Bytes>>>);
+
+struct Uploaded(UnboundedReceiver<Result<Frame<Bytes>>>);
+
+/// A request body of unknown length, and its writer. What is written after the request has failed is discarded.
+#[must_use]
+pub fn uploader() -> (Uploader, Body) {
+    let (sender, receiver) = unbounded_channel();
+    (Uploader(sender), Uploaded(receiver).boxed_unsync())
+}
+
+impl Uploader {
+    /// Sends data.
+    pub fn send(&self, data: impl Into<Bytes>) {
+        let _ = self.0.send(Ok(Frame::data(data.into())));
+    }
+
+    /// Sends the last data.
+    pub fn finish(self, data: impl Into<Bytes>) {
+        self.send(data);
+    }
+
+    /// Ends the body with trailers. Over HTTP/1.1, the request's `Trailer` header must name them.
+    pub fn trailers(self, trailers: HeaderMap) {
+        let _ = self.0.send(Ok(Frame::trailers(trailers)));
+    }
+
+    /// Resets the stream, or closes an HTTP/1.1 connection.
+    pub fn cancel(self) {
+        let _ = self.0.send(Err(anyhow!("the upload was cancelled")));
+    }
+}
+
+impl hyper::body::Body for Uploaded {
+    type Data = Bytes;
+    type Error = anyhow::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>>>> {
+        self.0.poll_recv(cx)
     }
 }

@@ -1,18 +1,24 @@
 //! An HTTP/2 client by the h2 crate, for what curl and h2load cannot do.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{self, Poll, ready};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use h2::client::{Builder, ResponseFuture, SendRequest};
-use http::Request;
+use h2::{Reason, RecvStream, SendStream};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Frame};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
+use crate::clients::any::{Body, Interim};
 use crate::clients::http1::TlsClient;
 
 /// An open connection.
@@ -35,6 +41,18 @@ pub struct H2Response {
     pub body: Vec<u8>,
     /// Its trailers.
     pub trailers: Option<http::HeaderMap>,
+}
+
+/// A response body. Dropping it cancels the request.
+pub struct H2Body(RecvStream);
+
+/// Whether the server's orderly GOAWAY excludes the request (RFC 9113, section 8.7).
+#[must_use]
+pub fn is_unprocessed(error: &anyhow::Error) -> bool {
+    let mut errors = error
+        .chain()
+        .filter_map(|it| it.downcast_ref::<h2::Error>());
+    errors.any(|it| it.is_go_away() && it.is_remote() && it.reason() == Some(Reason::NO_ERROR))
 }
 
 /// Runs a conversation to its end, within two minutes.
@@ -73,6 +91,7 @@ impl H2Connection {
         name: &str,
     ) -> Result<Self> {
         let tcp = TcpStream::connect(address).await?;
+        tcp.set_nodelay(true)?;
         let name = ServerName::try_from(name.to_owned())?;
         let stream = TlsConnector::from(tls.config()).connect(name, tcp).await?;
         let chosen = stream.get_ref().1.alpn_protocol();
@@ -108,6 +127,39 @@ impl H2Connection {
         Ok(ready.send_request(request, true)?.0)
     }
 
+    /// Returns with the final response head, while the upload continues.
+    ///
+    /// # Errors
+    /// If the stream or the connection ends before.
+    pub fn send(
+        &self,
+        request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<H2Body>>> + use<> {
+        let requests = self.requests.clone();
+        async move {
+            let (mut head, body) = request.into_parts();
+            let interim = head.extensions.remove::<Interim>();
+            let request = Request::from_parts(head, ());
+            let (mut response, mut stream) = requests
+                .ready()
+                .await?
+                .send_request(request, body.is_end_stream())?;
+            if !body.is_end_stream() {
+                tokio::spawn(async move {
+                    if upload(body, &mut stream).await.is_err() {
+                        stream.send_reset(Reason::CANCEL);
+                    }
+                });
+            }
+            while let Some(Interim(interim)) = &interim
+                && let Some(head) = poll_fn(|cx| response.poll_informational(cx)).await
+            {
+                let _ = interim.send(head?);
+            }
+            Ok(response.await?.map(H2Body))
+        }
+    }
+
     /// Asks for `https://HOST/PATH` and reads the answer.
     ///
     /// # Errors
@@ -140,4 +192,41 @@ pub async fn read(response: ResponseFuture) -> Result<H2Response> {
         body,
         trailers,
     })
+}
+
+async fn upload(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<()> {
+    while let Some(frame) = body.frame().await {
+        let mut data = match frame?.into_data() {
+            Ok(data) => data,
+            Err(frame) => {
+                return Ok(stream.send_trailers(frame.into_trailers().unwrap_or_default())?);
+            }
+        };
+        while !data.is_empty() {
+            stream.reserve_capacity(data.len());
+            while stream.capacity() == 0 {
+                poll_fn(|cx| stream.poll_capacity(cx))
+                    .await
+                    .context("the stream has ended")??;
+            }
+            stream.send_data(data.split_to(stream.capacity().min(data.len())), false)?;
+        }
+    }
+    Ok(stream.send_data(Bytes::new(), true)?)
+}
+
+impl hyper::body::Body for H2Body {
+    type Data = Bytes;
+    type Error = h2::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        if let Some(data) = ready!(self.0.poll_data(cx)).transpose()? {
+            self.0.flow_control().release_capacity(data.len())?;
+            return Poll::Ready(Some(Ok(Frame::data(data))));
+        }
+        Poll::Ready(ready!(self.0.poll_trailers(cx))?.map(|it| Ok(Frame::trailers(it))))
+    }
 }

@@ -1,6 +1,6 @@
 //! An HTTP/3 client by the quinn and h3 crates.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -17,6 +17,7 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint, TransportConfig};
 use tokio::task::JoinHandle;
 
+use super::any::Interim;
 use super::http1::TlsClient;
 
 /// A QUIC connection on a socket of its own, without HTTP.
@@ -57,7 +58,7 @@ pub fn is_unsent(error: &anyhow::Error) -> bool {
 }
 
 impl Quic {
-    /// Connects over IPv4. `tls` must offer `h3`.
+    /// Connects. `tls` must offer `h3`.
     ///
     /// # Errors
     /// If the handshake fails.
@@ -73,12 +74,22 @@ impl Quic {
             .max_idle_timeout(Some(Duration::from_secs(60).try_into()?));
         let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls.config())?));
         config.transport_config(transport.into());
-        let endpoint = Endpoint::client((Ipv4Addr::UNSPECIFIED, 0).into())?;
+        let own: IpAddr = match address {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        let endpoint = Endpoint::client((own, 0).into())?;
         let connection = endpoint.connect_with(config, address, name)?.await?;
         Ok(Self {
             endpoint,
             connection,
         })
+    }
+
+    /// Closes the connection, and waits until the server has been told.
+    pub async fn close(self) {
+        self.connection.close(0_u8.into(), b"");
+        self.endpoint.wait_idle().await;
     }
 }
 
@@ -102,7 +113,8 @@ impl H3Connection {
     where
         B: Body<Data = Bytes, Error: Send> + Send + 'static,
     {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        let interim = head.extensions.remove::<Interim>();
         let (output, stream) = self
             .requests
             .send_request(Request::from_parts(head, ()))
@@ -120,6 +132,9 @@ impl H3Connection {
             let response = body.stream.recv_response().await?;
             if !response.status().is_informational() {
                 return Ok(response.map(|()| body));
+            }
+            if let Some(Interim(interim)) = &interim {
+                let _ = interim.send(response);
             }
         }
     }

@@ -8,7 +8,9 @@ use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, bail};
 
-use crate::clients::http1::{Connection, TlsClient};
+use crate::clients::any::is_unprocessed;
+use crate::clients::blocking::Client;
+use crate::clients::http1::TlsClient;
 use crate::hosts::namespace::Namespace;
 use crate::wait;
 
@@ -44,7 +46,7 @@ impl Tally {
 }
 
 impl Load {
-    /// Starts so many clients; each asks for `/` of the hosts in turn.
+    /// Starts so many clients; each asks for `/` of the hosts in turn, with the version of HTTP that `tls` offers.
     /// Failures to connect are counted.
     #[must_use]
     pub fn start(
@@ -119,11 +121,11 @@ fn client(
     host: &str,
     namespace: Option<&Namespace>,
 ) {
-    let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
+    let url = format!("https://{host}/");
     let mut connection = None;
     while !shared.stopping.load(Ordering::Relaxed) {
-        let outcome = ask(&mut connection, &request, || {
-            let connect = || tls.connect(address, host);
+        let outcome = ask(&mut connection, &url, || {
+            let connect = || Client::open(tls, address, host);
             namespace.map_or_else(connect, |it| it.run(connect))
         });
         let mut tally = shared.tally.lock().unwrap_or_else(PoisonError::into_inner);
@@ -144,20 +146,23 @@ fn client(
 }
 
 fn ask(
-    connection: &mut Option<Connection>,
-    request: &str,
-    connect: impl FnOnce() -> Result<Connection>,
+    connection: &mut Option<Client>,
+    url: &str,
+    connect: impl Fn() -> Result<Client>,
 ) -> Result<String> {
-    if connection.is_none() {
-        *connection = Some(connect()?);
+    let mut client = connection.take().map_or_else(&connect, Ok)?;
+    let mut response = client.get(url);
+    if response.as_ref().is_err_and(is_unprocessed) {
+        client = connect()?;
+        response = client.get(url);
     }
-    let open = connection.as_mut().expect("it was just filled");
-    let response = open.exchange(request)?;
-    if response.closes() {
-        *connection = None;
+    let response = response?;
+    let header = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
+    if header("connection") != Some("close") {
+        *connection = Some(client);
     }
-    if response.status != 200 {
-        bail!("status {}: {}", response.status, response.text());
+    if response.status() != 200 {
+        bail!("status {}: {:?}", response.status(), response.body());
     }
-    Ok(response.header("x-worker").unwrap_or("unnamed").to_owned())
+    Ok(header("x-worker").unwrap_or("unnamed").to_owned())
 }

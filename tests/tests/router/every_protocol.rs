@@ -1,15 +1,16 @@
 //! What holds for clients of HTTP/1.1, HTTP/2 and HTTP/3 alike.
 
+use std::io::Read as _;
+
 use anyhow::Result;
-use harness::clients::any::{self, Version, body};
+use bytes::Bytes;
+use harness::clients::any::{Body, Version, body};
 use harness::clients::blocking::Client;
-use harness::clients::http2::run;
 use harness::edge::router::Router;
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
 use harness::wait;
-use http::Request;
-use http_body_util::BodyExt as _;
+use http::{Request, Response};
 
 /// Turns each function that takes a [`Version`] into three tests.
 macro_rules! for_every_protocol {
@@ -36,6 +37,26 @@ macro_rules! for_every_protocol {
 }
 pub(crate) use for_every_protocol;
 
+/// The same for what needs streams: two tests, without HTTP/1.1.
+macro_rules! for_multiplexed_protocols {
+    ($($name:ident),+ $(,)?) => {$(
+        mod $name {
+            use harness::clients::any::Version;
+
+            #[test]
+            fn h2() {
+                super::$name(Version::H2);
+            }
+
+            #[test]
+            fn h3() {
+                super::$name(Version::H3);
+            }
+        }
+    )+};
+}
+pub(crate) use for_multiplexed_protocols;
+
 for_every_protocol! {
     a_request_is_forwarded_logged_and_counted,
     the_router_answers_for_unknown_hosts_and_dead_endpoints,
@@ -46,6 +67,32 @@ for_every_protocol! {
     alt_svc_is_the_routers_own,
 }
 
+/// An edge that serves all three, and whose [`HOST`] leads to port 9001.
+pub(crate) fn edge_for_all(label: &str) -> Edge {
+    let mut edge = Edge::with_backend(label, 9001).unwrap();
+    edge.http3 = true;
+    edge
+}
+
+pub(crate) fn url(path: &str) -> String {
+    format!("https://{HOST}{path}")
+}
+
+pub(crate) fn get(path: &str) -> Request<Body> {
+    Request::get(url(path)).body(body("")).unwrap()
+}
+
+/// Its body is `hello`.
+pub(crate) fn post(path: &str) -> Request<Body> {
+    Request::post(url(path)).body(body("hello")).unwrap()
+}
+
+/// GETs `/` on a new connection.
+pub(crate) fn fetch(edge: &Edge, version: Version, host: &str) -> Response<Bytes> {
+    let mut client = edge.client(version, host).unwrap();
+    client.get(&format!("https://{host}/")).unwrap()
+}
+
 struct Site {
     router: Router,
     edge: Edge,
@@ -54,8 +101,7 @@ struct Site {
 
 impl Site {
     fn start(version: Version) -> Result<Self> {
-        let mut edge = Edge::with_backend("protocols", 9001)?;
-        edge.http3 = true;
+        let edge = edge_for_all("protocols");
         Ok(Self {
             router: edge.start()?,
             edge,
@@ -66,10 +112,6 @@ impl Site {
     fn client(&self) -> Result<Client> {
         self.edge.client(self.version, HOST)
     }
-}
-
-fn url(path: &str) -> String {
-    format!("https://{HOST}{path}")
 }
 
 fn a_request_is_forwarded_logged_and_counted(version: Version) {
@@ -150,20 +192,12 @@ fn a_cancelled_request_ends_at_the_endpoint(version: Version) {
         conversation.until_closed()
     })
     .unwrap();
-    run(async {
-        let mut client =
-            any::Client::open(version, &site.edge.ca, site.edge.https[0], HOST).await?;
-        let mut response = client
-            .send(Request::get(url("/watch")).body(body(""))?)
-            .await?;
-        assert_eq!(response.frame().await.unwrap()?.into_data().unwrap(), "ok");
-        drop(response);
-        tokio::task::spawn_blocking(move || {
-            wait::until_true("the endpoint's connection to close", || {
-                backend.closed() == 1
-            })
-        })
-        .await?
+    let mut client = site.client().unwrap();
+    let mut response = client.start(get("/watch")).unwrap().head().unwrap();
+    response.body_mut().read_exact(&mut [0; 2]).unwrap();
+    drop(response);
+    wait::until_true("the endpoint's connection to close", || {
+        backend.closed() == 1
     })
     .unwrap();
 }

@@ -42,7 +42,7 @@ fn edge(label: &str) -> (Edge, Backend) {
 }
 
 async fn open(edge: &Edge) -> Result<Client> {
-    Client::open(Version::H3, &edge.ca, edge.https[0], HOST).await
+    Client::open(&Version::H3.tls(&edge.ca), edge.https[0], HOST).await
 }
 
 async fn connect(edge: &Edge, name: &str) -> Result<Quic> {
@@ -97,7 +97,7 @@ fn it_is_off_until_it_is_set() {
     let _router = edge.start().unwrap();
     UdpSocket::bind(edge.https[0]).unwrap();
     let response = run(async {
-        Client::open(Version::H2, &edge.ca, edge.https[0], HOST)
+        Client::open(&Version::H2.tls(&edge.ca), edge.https[0], HOST)
             .await?
             .get(URL)
             .await
@@ -115,7 +115,7 @@ fn it_starts_and_is_advertised_once_its_port_is_free() {
         .unwrap();
     let is_advertised = || {
         let response = run(async {
-            Client::open(Version::H1, &edge.ca, edge.https[0], HOST)
+            Client::open(&Version::H1.tls(&edge.ca), edge.https[0], HOST)
                 .await?
                 .get(URL)
                 .await
@@ -381,13 +381,14 @@ fn one_tenants_stalled_downloads_cost_its_neighbour_no_request() {
         let (mut events, mut stalled) = (Events::open(&edge).await?, Vec::new());
         for _ in 0..80 {
             let download = async {
-                let mut client = Client::open(Version::H3, &edge.ca, edge.https[0], GREEDY).await?;
+                let mut client =
+                    Client::open(&Version::H3.tls(&edge.ca), edge.https[0], GREEDY).await?;
                 let request = Request::get(format!("https://{GREEDY}/")).body(body(""))?;
                 anyhow::Ok((client.send(request).await?, client))
             };
             stalled.push(tokio::time::timeout(Duration::from_millis(200), download).await);
             for version in [Version::H3, Version::H1] {
-                let mut client = Client::open(version, &edge.ca, edge.https[0], HOST).await?;
+                let mut client = Client::open(&version.tls(&edge.ca), edge.https[0], HOST).await?;
                 assert_eq!(client.get(URL).await?.status(), 200);
             }
         }
