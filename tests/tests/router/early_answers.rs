@@ -5,8 +5,11 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use anyhow::Result;
 use bytes::Bytes;
 use harness::ca::KeyKind;
+use harness::clients::any::{Version, body};
+use harness::clients::blocking;
 use harness::clients::http1::TlsClient;
 use harness::clients::http2::{self, H2Connection};
 use harness::edge::{Edge, HOST, Upstream, route_file};
@@ -16,12 +19,21 @@ use harness::tool::Tool;
 use harness::{folder, wait};
 use http::Request;
 
+use crate::every_protocol::{edge_for_all, for_every_protocol};
+
+for_every_protocol! {
+    the_page_of_an_endpoint_that_reads_on_arrives_whole,
+    the_page_of_an_endpoint_that_resets_arrives_whole,
+    a_page_that_comes_long_after_its_head_arrives_whole,
+    an_answer_of_the_routers_own_arrives_whole,
+    nginx_refuses_an_upload,
+    a_drain_cuts_no_page_short,
+}
+
 /// Far more than fits into any buffer on the way.
 const UPLOAD: usize = 30 * 1024 * 1024;
 /// More than three TLS records.
 const PAGE: usize = 50_000;
-
-const CLIENTS: [&str; 2] = ["--http1.1", "--http2"];
 
 fn page() -> Vec<u8> {
     pattern(PAGE)
@@ -41,74 +53,88 @@ fn refuse(conversation: &mut Conversation) -> io::Result<()> {
     Ok(())
 }
 
-/// Uploads by curl over either version, `times` times; each is to be answered with `status` and `body`.
-fn upload(edge: &Edge, options: &[&str], times: u32, answer: (&str, Option<&[u8]>)) {
-    for client in CLIENTS {
-        upload_over(client, edge, options, times, answer);
-    }
-}
-
-fn upload_over(
-    client: &str,
+/// Uploads to `host`, `times` times; each is to be answered with `status` and `page`.
+fn upload(
     edge: &Edge,
-    options: &[&str],
+    version: Version,
+    (host, has_length): (&str, bool),
     times: u32,
-    (status, body): (&str, Option<&[u8]>),
+    (status, page): (u16, Option<&[u8]>),
 ) {
-    let file = edge.folder().join("large");
-    std::fs::write(&file, vec![0; UPLOAD]).unwrap();
-    let page = edge.folder().join("page");
     for round in 0..times {
-        let _ = std::fs::remove_file(&page);
-        let told = Tool::new("curl")
-            .args(edge.curl(HOST).unwrap())
-            .args([client, "-H", "Expect:", "-w", "%{http_code}", "-o"])
-            .args([&page])
-            .args(["-T"])
-            .args([&file])
-            .args(options)
-            .args([format!("https://{HOST}/")])
-            .succeed();
-        let told = told.unwrap_or_else(|error| panic!("{client}, round {round}: {error:#}"));
-        assert_eq!(told, status, "{client}, round {round}");
-        if let Some(body) = body {
-            let got = std::fs::read(&page).unwrap();
-            assert!(got == body, "{client}: {} bytes", got.len());
-        }
+        let response = match version {
+            Version::H1 => upload_by_curl(edge, "--http1.1", host, has_length),
+            Version::H2 => upload_by_curl(edge, "--http2", host, has_length),
+            // Debian 12's curl has no HTTP/3.
+            Version::H3 => upload_by_quinn(edge, host, has_length),
+        };
+        let response = response.unwrap_or_else(|error| panic!("round {round}: {error:#}"));
+        assert_eq!(response.0, status, "round {round}");
+        assert!(
+            page.is_none_or(|it| it == response.1),
+            "{} bytes",
+            response.1.len()
+        );
     }
 }
 
-#[test]
-fn the_page_of_an_endpoint_that_reads_on_arrives_whole() {
-    let edge = Edge::with_backend("early-polite", 9001).unwrap();
+fn upload_by_curl(
+    edge: &Edge,
+    option: &str,
+    host: &str,
+    has_length: bool,
+) -> Result<(u16, Vec<u8>)> {
+    let (file, page) = (edge.folder().join("large"), edge.folder().join("page"));
+    std::fs::File::create(&file)?.set_len(UPLOAD as u64)?;
+    std::fs::write(&page, "")?;
+    let mut curl = Tool::new("curl")
+        .args(edge.curl(host)?)
+        .args([option, "-H", "Expect:", "-w", "%{http_code}", "-o"])
+        .args([&page])
+        .args(["-T"])
+        .args([&file]);
+    if !has_length {
+        curl = curl.args(["-H", "Transfer-Encoding: chunked"]);
+    }
+    let status = curl.args([format!("https://{host}/")]).succeed()?;
+    Ok((status.parse()?, std::fs::read(page)?))
+}
+
+fn upload_by_quinn(edge: &Edge, host: &str, has_length: bool) -> Result<(u16, Vec<u8>)> {
+    let bytes = vec![0; UPLOAD];
+    let content = if has_length {
+        body(bytes)
+    } else {
+        blocking::upload([bytes.into()])
+    };
+    let request = Request::put(format!("https://{host}/")).body(content)?;
+    let response = edge.client(Version::H3, host)?.exchange(request)?;
+    Ok((response.status().into(), response.body().to_vec()))
+}
+
+fn the_page_of_an_endpoint_that_reads_on_arrives_whole(version: Version) {
+    let edge = edge_for_all("early-polite");
     let _backend = Backend::start(edge.port(9001), |conversation| {
         refuse(conversation)?;
         conversation.swallow(UPLOAD as u64)
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    upload(&edge, &[], 5, ("413", Some(&page())));
+    upload(&edge, version, (HOST, true), 5, (413, Some(&page())));
 }
 
-#[test]
-fn the_page_of_an_endpoint_that_resets_arrives_whole() {
-    let edge = Edge::with_backend("early-abrupt", 9001).unwrap();
+fn the_page_of_an_endpoint_that_resets_arrives_whole(version: Version) {
+    let edge = edge_for_all("early-abrupt");
     let _backend = Backend::start(edge.port(9001), refuse).unwrap();
     let _router = edge.start().unwrap();
-    upload(&edge, &[], 5, ("413", Some(&page())));
+    upload(&edge, version, (HOST, true), 5, (413, Some(&page())));
     // Of unknown length, it goes in chunks.
-    upload(
-        &edge,
-        &["-H", "Transfer-Encoding: chunked"],
-        2,
-        ("413", Some(&page())),
-    );
+    upload(&edge, version, (HOST, false), 2, (413, Some(&page())));
 }
 
 /// curl ends its upload as soon as it has read the head.
-#[test]
-fn a_page_that_comes_long_after_its_head_arrives_whole() {
-    let edge = Edge::with_backend("early-slow", 9001).unwrap();
+fn a_page_that_comes_long_after_its_head_arrives_whole(version: Version) {
+    let edge = edge_for_all("early-slow");
     let _backend = Backend::start(edge.port(9001), |conversation| {
         if conversation.head()?.is_none() {
             return Ok(());
@@ -121,18 +147,22 @@ fn a_page_that_comes_long_after_its_head_arrives_whole() {
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    upload(&edge, &[], 3, ("413", Some(&page())));
+    upload(&edge, version, (HOST, true), 3, (413, Some(&page())));
 }
 
-#[test]
-fn an_answer_of_the_routers_own_arrives_whole() {
-    let edge = Edge::with_backend("early-own", 9001).unwrap();
+fn an_answer_of_the_routers_own_arrives_whole(version: Version) {
+    let edge = edge_for_all("early-own");
     let _router = edge.start().unwrap();
-    let body = b"503 Service Unavailable\n";
-    upload(&edge, &[], 3, ("503", Some(body)));
-    let body = b"404 Not Found\n";
-    let other = ["-H", "Host: nobody.acme.example.org"];
-    upload(&edge, &other, 3, ("404", Some(body)));
+    let page = b"503 Service Unavailable\n";
+    upload(&edge, version, (HOST, true), 3, (503, Some(page)));
+    let page = b"404 Not Found\n";
+    upload(
+        &edge,
+        version,
+        ("nobody.acme.example.org", true),
+        3,
+        (404, Some(page)),
+    );
 }
 
 /// An edge that leads to an NGINX that takes no body beyond 1 MiB.
@@ -141,9 +171,7 @@ fn with_nginx(
     protocol: &'static str,
     tls: bool,
 ) -> (Edge, harness::servers::nginx::Nginx) {
-    let edge = Edge::new(label).unwrap();
-    edge.certificate("acme", &["*.acme.example.org"], KeyKind::Ecdsa)
-        .unwrap();
+    let edge = edge_for_all(label);
     let address = edge.port(31380);
     let leaf = edge
         .ca
@@ -171,8 +199,7 @@ fn with_nginx(
     (edge, nginx)
 }
 
-#[test]
-fn nginx_refuses_an_upload_over_either_version() {
+fn nginx_refuses_an_upload(version: Version) {
     for (label, protocol, tls) in [
         ("early-nginx-h1", "http1", false),
         ("early-nginx-h1-tls", "http1", true),
@@ -181,7 +208,7 @@ fn nginx_refuses_an_upload_over_either_version() {
     ] {
         let (edge, _nginx) = with_nginx(label, protocol, tls);
         let _router = edge.start().unwrap();
-        upload(&edge, &[], 3, ("413", None));
+        upload(&edge, version, (HOST, true), 3, (413, None));
     }
 }
 
@@ -205,29 +232,26 @@ fn a_client_that_reads_only_after_it_has_sent_everything_gets_the_page() {
     assert!(client.has_ended().unwrap());
 }
 
-#[test]
-fn a_drain_cuts_no_page_short() {
-    for client in CLIENTS {
-        let edge = Edge::with_backend(&format!("early-drain{client}"), 9001).unwrap();
-        let (go_on, gate) = channel::<()>();
-        let gate = Mutex::new(gate);
-        let backend = Backend::start(edge.port(9001), move |conversation| {
-            conversation.head()?;
-            let _ = gate.lock().unwrap().recv();
-            conversation.send(refusal())
-        })
-        .unwrap();
-        let mut router = edge.start().unwrap();
-        std::thread::scope(|scope| {
-            let uploading =
-                scope.spawn(|| upload_over(client, &edge, &[], 1, ("413", Some(&page()))));
-            backend.wait_for("PUT").unwrap();
-            router.terminate();
-            wait::until_true("the drain", || edge.connect(HOST).is_err()).unwrap();
-            go_on.send(()).unwrap();
-            uploading.join().unwrap();
-        });
-    }
+fn a_drain_cuts_no_page_short(version: Version) {
+    let edge = edge_for_all("early-drain");
+    let (go_on, gate) = channel::<()>();
+    let gate = Mutex::new(gate);
+    let backend = Backend::start(edge.port(9001), move |conversation| {
+        conversation.head()?;
+        let _ = gate.lock().unwrap().recv();
+        conversation.send(refusal())
+    })
+    .unwrap();
+    let mut router = edge.start().unwrap();
+    std::thread::scope(|scope| {
+        let uploading =
+            scope.spawn(|| upload(&edge, version, (HOST, true), 1, (413, Some(&page()))));
+        backend.wait_for("PUT").unwrap();
+        router.terminate();
+        wait::until_true("the drain", || edge.connect(HOST).is_err()).unwrap();
+        go_on.send(()).unwrap();
+        uploading.join().unwrap();
+    });
 }
 
 #[test]

@@ -1,10 +1,27 @@
 //! What is passed on: each request once, byte for byte, but for what an intermediary must change.
 
+use harness::clients::any::{Trailers, Version, body};
+use harness::clients::blocking::uploader;
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
+use http::{HeaderMap, Request};
+
+use crate::every_protocol::{edge_for_all, fetch, for_every_protocol, get, url};
+
+for_every_protocol! {
+    hop_by_hop_fields_of_an_answer_end_here_too,
+    where_a_request_came_from_is_said_by_us,
+    a_trusted_proxy_is_believed_and_added_to,
+    a_client_may_wait_for_100_continue,
+    early_hints_and_other_interim_answers_pass,
+    chunks_and_trailers_pass_both_ways,
+    trailers_cannot_bring_what_belongs_into_a_head,
+    answers_without_a_body_end_with_their_head,
+    an_answer_that_ends_with_its_connection_is_framed_anew,
+}
 
 fn edge(label: &str) -> (Edge, Backend) {
-    let edge = Edge::with_backend(label, 9001).unwrap();
+    let edge = edge_for_all(label);
     let backend = Backend::answering(edge.port(9001), OK).unwrap();
     (edge, backend)
 }
@@ -32,6 +49,11 @@ fn values<'a>(recorded: &'a str, name: &str) -> Vec<&'a str> {
         .filter(|(it, _)| it.eq_ignore_ascii_case(name))
         .map(|(_, value)| value.trim())
         .collect()
+}
+
+fn fields(pairs: &[(&str, &str)]) -> HeaderMap {
+    let parse = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+    pairs.iter().map(parse).collect()
 }
 
 #[test]
@@ -115,9 +137,8 @@ fn hop_by_hop_fields_end_here() {
     );
 }
 
-#[test]
-fn hop_by_hop_fields_of_an_answer_end_here_too() {
-    let edge = Edge::with_backend("forward-hop-back", 9001).unwrap();
+fn hop_by_hop_fields_of_an_answer_end_here_too(version: Version) {
+    let edge = edge_for_all("forward-hop-back");
     let _backend = Backend::answering(
         edge.port(9001),
         "HTTP/1.1 200 Fine\r\nConnection: X-Named, keep-alive\r\nX-Named: 1\r\nKeep-Alive: timeout=5\r\n\
@@ -125,33 +146,48 @@ fn hop_by_hop_fields_of_an_answer_end_here_too() {
     )
     .unwrap();
     let _router = edge.start().unwrap();
-    let response = edge
-        .connect(HOST)
-        .unwrap()
-        .exchange(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-        .unwrap();
+    let response = fetch(&edge, version, HOST);
     for name in ["x-named", "keep-alive", "proxy-connection", "connection"] {
-        assert_eq!(response.header(name), None, "{name}");
+        assert_eq!(response.headers().get(name), None, "{name}");
     }
-    assert!(String::from_utf8_lossy(&response.head).starts_with("HTTP/1.1 200 Fine\r\n"));
-    assert!(String::from_utf8_lossy(&response.head).contains("\r\nX-KePt: 1\r\n"));
-    assert_eq!(response.header_values("set-cookie"), ["a", "b"]);
+    assert_eq!(response.headers()["x-kept"], "1");
+    assert_eq!(
+        Vec::from_iter(response.headers().get_all("set-cookie")),
+        ["a", "b"]
+    );
+    if version == Version::H1 {
+        let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+        let head = edge.connect(HOST).unwrap().exchange(request).unwrap().head;
+        let head = String::from_utf8(head).unwrap();
+        assert!(head.starts_with("HTTP/1.1 200 Fine\r\n"), "{head}");
+        assert!(head.contains("\r\nX-KePt: 1\r\n"), "{head}");
+    }
 }
 
-const SPOOFED: &str = "X-Forwarded-For: 6.6.6.6\r\nX-Forwarded-Proto: gopher\r\nX-Forwarded-Host: evil.example\r\n\
-                       X-Forwarded-Port: 1\r\nForwarded: for=6.6.6.6;host=evil.example\r\nX-Real-IP: 6.6.6.6\r\n";
+/// The source address of connections to any loopback address.
+const OWN: &str = "127.0.0.1";
 
-#[test]
-fn where_a_request_came_from_is_said_by_us() {
+fn get_with(edge: &Edge, version: Version, headers: &[(&str, &str)]) {
+    let mut request = get("/");
+    *request.headers_mut() = fields(headers);
+    let mut client = edge.client(version, HOST).unwrap();
+    client.exchange(request).unwrap();
+}
+
+fn where_a_request_came_from_is_said_by_us(version: Version) {
     let (edge, backend) = edge("forward-from");
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    let own = client.local_address().unwrap().ip().to_string();
-    client
-        .exchange(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n{SPOOFED}\r\n"))
-        .unwrap();
+    let spoofed = [
+        ("x-forwarded-for", "6.6.6.6"),
+        ("x-forwarded-proto", "gopher"),
+        ("x-forwarded-host", "evil.example"),
+        ("x-forwarded-port", "1"),
+        ("forwarded", "for=6.6.6.6;host=evil.example"),
+        ("x-real-ip", "6.6.6.6"),
+    ];
+    get_with(&edge, version, &spoofed);
     let recorded = backend.text();
-    assert_eq!(values(&recorded, "x-forwarded-for"), [own.as_str()]);
+    assert_eq!(values(&recorded, "x-forwarded-for"), [OWN]);
     assert_eq!(values(&recorded, "x-forwarded-proto"), ["https"]);
     assert_eq!(values(&recorded, "x-forwarded-host"), [HOST]);
     assert_eq!(
@@ -160,7 +196,7 @@ fn where_a_request_came_from_is_said_by_us() {
     );
     let forwarded = values(&recorded, "forwarded");
     assert_eq!(forwarded.len(), 1);
-    for part in [format!("for={own}"), "proto=https".into(), HOST.into()] {
+    for part in [format!("for={OWN}"), "proto=https".into(), HOST.into()] {
         assert!(
             forwarded[0].contains(&part),
             "{part} is not in {forwarded:?}"
@@ -174,23 +210,22 @@ fn where_a_request_came_from_is_said_by_us() {
     }
 }
 
-#[test]
-fn a_trusted_proxy_is_believed_and_added_to() {
+fn a_trusted_proxy_is_believed_and_added_to(version: Version) {
     let (mut edge, backend) = edge("forward-trusted");
     edge.more = "trusted_proxies: [\"127.0.0.0/8\"]\n".into();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    let own = client.local_address().unwrap().ip().to_string();
-    client
-        .exchange(format!(
-            "GET / HTTP/1.1\r\nHost: {HOST}\r\nX-Forwarded-For: 192.0.2.7\r\nX-Forwarded-Proto: http\r\n\
-             X-Forwarded-Host: outer.example\r\nX-Forwarded-Port: 81\r\nForwarded: for=192.0.2.7\r\n\r\n"
-        ))
-        .unwrap();
+    let trusted = [
+        ("x-forwarded-for", "192.0.2.7"),
+        ("x-forwarded-proto", "http"),
+        ("x-forwarded-host", "outer.example"),
+        ("x-forwarded-port", "81"),
+        ("forwarded", "for=192.0.2.7"),
+    ];
+    get_with(&edge, version, &trusted);
     let recorded = backend.text();
     assert_eq!(
         values(&recorded, "x-forwarded-for"),
-        [format!("192.0.2.7, {own}")]
+        [format!("192.0.2.7, {OWN}")]
     );
     assert_eq!(values(&recorded, "x-forwarded-proto"), ["http"]);
     assert_eq!(values(&recorded, "x-forwarded-host"), ["outer.example"]);
@@ -199,9 +234,8 @@ fn a_trusted_proxy_is_believed_and_added_to() {
     assert!(forwarded.starts_with("for=192.0.2.7, for="), "{forwarded}");
 }
 
-#[test]
-fn a_client_may_wait_for_100_continue() {
-    let edge = Edge::with_backend("forward-continue", 9001).unwrap();
+fn a_client_may_wait_for_100_continue(version: Version) {
+    let edge = edge_for_all("forward-continue");
     let backend = Backend::start(edge.port(9001), |conversation| {
         while let Some(head) = conversation.head()? {
             if head.starts_with(b"POST /no") {
@@ -218,55 +252,48 @@ fn a_client_may_wait_for_100_continue() {
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    let head = |path: &str| {
-        format!(
-            "POST {path} HTTP/1.1\r\nHost: {HOST}\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n"
-        )
+    let request = |path| {
+        Request::post(url(path))
+            .header("expect", "100-continue")
+            .header("content-length", 5)
     };
-    let mut client = edge.connect(HOST).unwrap();
-    client.send(head("/yes")).unwrap();
-    assert_eq!(client.response("POST").unwrap().status, 100);
-    client.send("hello").unwrap();
-    let answer = client.response("POST").unwrap();
-    assert_eq!((answer.status, answer.text()), (200, "ok".into()));
+    let mut client = edge.client(version, HOST).unwrap();
+    let (writer, content) = uploader();
+    let pending = client
+        .start(request("/yes").body(content).unwrap())
+        .unwrap();
+    assert_eq!(pending.interim().unwrap().status(), 100);
+    writer.finish("hello");
+    assert_eq!(pending.response().unwrap().body(), "ok");
     assert!(backend.text().ends_with("\r\n\r\nhello"));
 
-    let mut client = edge.connect(HOST).unwrap();
-    client.send(head("/no")).unwrap();
-    assert_eq!(
-        client.response("POST").unwrap().status,
-        413,
-        "an answer instead of 100"
-    );
+    let (_writer, content) = uploader();
+    let pending = client.start(request("/no").body(content).unwrap()).unwrap();
+    pending.interim().expect_err("a response instead of 100");
+    assert_eq!(pending.response().unwrap().status(), 413);
 }
 
-#[test]
-fn early_hints_and_other_interim_answers_pass() {
-    let edge = Edge::with_backend("forward-interim", 9001).unwrap();
+fn early_hints_and_other_interim_answers_pass(version: Version) {
+    let edge = edge_for_all("forward-interim");
     let _backend = Backend::answering(
         edge.port(9001),
         "HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
     )
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    client
-        .send(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-        .unwrap();
-    let mut answer = client.response("GET").unwrap();
-    if answer.status == 103 {
-        assert_eq!(answer.header("link"), Some("</a.css>"));
-        answer = client.response("GET").unwrap();
-    }
-    assert_eq!((answer.status, answer.text()), (200, "ok".into()));
+    let mut client = edge.client(version, HOST).unwrap();
+    let pending = client.start(get("/")).unwrap();
+    let hints = pending.interim().unwrap();
+    assert_eq!(hints.status(), 103);
+    assert_eq!(hints.headers()["link"], "</a.css>");
+    assert_eq!(pending.response().unwrap().body(), "ok");
 }
 
-#[test]
-fn chunks_and_trailers_pass_both_ways() {
-    let edge = Edge::with_backend("forward-chunks", 9001).unwrap();
+fn chunks_and_trailers_pass_both_ways(version: Version) {
+    let edge = edge_for_all("forward-chunks");
     let backend = Backend::start(edge.port(9001), |conversation| {
         while conversation.head()?.is_some() {
-            conversation.through(b"X-Sum: up\r\n\r\n")?;
+            conversation.through(b": up\r\n\r\n")?;
             conversation.send(
                 "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n\
                  3\r\nabc\r\n0A\r\n0123456789\r\n0\r\nX-Sum: down\r\n\r\n",
@@ -276,44 +303,93 @@ fn chunks_and_trailers_pass_both_ways() {
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     for round in 1..=2 {
-        let answer = client
-            .exchange(format!(
-                "POST / HTTP/1.1\r\nHost: {HOST}\r\nTE: trailers\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n\
-                 5;ext=1\r\nhello\r\n006\r\n world\r\n0\r\nX-Sum: up\r\n\r\n"
-            ))
-            .unwrap();
-        assert_eq!(answer.text(), "abc0123456789", "round {round}");
-        assert_eq!(answer.trailers, [("x-sum".to_owned(), "down".to_owned())]);
+        let (writer, content) = uploader();
+        writer.send("hello");
+        writer.trailers(fields(&[("x-sum", "up")]));
+        let request = Request::post(url("/"))
+            .header("te", "trailers")
+            .header("trailer", "x-sum");
+        let response = client.exchange(request.body(content).unwrap()).unwrap();
+        assert_eq!(response.body(), "abc0123456789", "round {round}");
+        let Trailers(trailers) = response.extensions().get().unwrap();
+        assert_eq!(*trailers, fields(&[("x-sum", "down")]));
     }
     let recorded = backend.text();
     assert_eq!(values(&recorded, "te"), ["trailers"]);
     assert_eq!(backend.connections(), 1);
-    assert_eq!(backend.count("X-Sum: up\r\n\r\n"), 2);
+    assert_eq!(
+        backend
+            .text()
+            .to_lowercase()
+            .matches("x-sum: up\r\n\r\n")
+            .count(),
+        2
+    );
 }
 
 #[test]
-fn trailers_cannot_bring_what_belongs_into_a_head() {
+fn chunk_extensions_and_padded_chunk_sizes_are_accepted() {
+    let (edge, backend) = edge("forward-chunk-syntax");
+    let _router = edge.start().unwrap();
+    let request = format!(
+        "POST / HTTP/1.1\r\nHost: {HOST}\r\nTransfer-Encoding: chunked\r\n\r\n\
+         5;ext=1\r\nhello\r\n006\r\n world\r\n0\r\n\r\n"
+    );
+    assert_eq!(
+        edge.connect(HOST)
+            .unwrap()
+            .exchange(request)
+            .unwrap()
+            .status,
+        200
+    );
+    let recorded = backend.text();
+    let (_, chunks) = recorded.split_once("\r\n\r\n").unwrap();
+    assert_eq!(
+        String::from_iter(chunks.split("\r\n").skip(1).step_by(2)),
+        "hello world"
+    );
+}
+
+fn trailers_cannot_bring_what_belongs_into_a_head(version: Version) {
     let (edge, backend) = edge("forward-trailers");
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    client
-        .send(format!(
-            "POST / HTTP/1.1\r\nHost: {HOST}\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\
-             Content-Length: 7\r\nHost: evil.example\r\nX-Forwarded-For: 6.6.6.6\r\nTransfer-Encoding: gzip\r\n\r\n"
-        ))
-        .unwrap();
-    let _ = client.response("POST");
-    let recorded = backend.text();
-    for evil in ["Content-Length", "evil.example", "6.6.6.6", "gzip"] {
+    let evil = [
+        ("Content-Length", "7"),
+        ("Host", "evil.example"),
+        ("X-Forwarded-For", "6.6.6.6"),
+        ("Transfer-Encoding", "gzip"),
+    ];
+    // Each alone too, because one field can make the whole section malformed.
+    for trailers in evil.chunks(1).chain([&evil[..]]) {
+        if version == Version::H1 {
+            // hyper does not send such trailers.
+            let lines = String::from_iter(
+                trailers
+                    .iter()
+                    .map(|(name, value)| format!("{name}: {value}\r\n")),
+            );
+            let _ = edge.connect(HOST).unwrap().exchange(format!(
+                "POST / HTTP/1.1\r\nHost: {HOST}\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n{lines}\r\n"
+            ));
+        } else {
+            let (writer, content) = uploader();
+            writer.send("hello");
+            writer.trailers(fields(trailers));
+            let request = Request::post(url("/")).body(content).unwrap();
+            let _ = edge.client(version, HOST).unwrap().exchange(request);
+        }
+    }
+    let recorded = backend.text().to_lowercase();
+    for evil in ["content-length", "evil.example", "6.6.6.6", "gzip"] {
         assert!(!recorded.contains(evil), "{evil} was passed on: {recorded}");
     }
 }
 
-#[test]
-fn answers_without_a_body_end_with_their_head() {
-    let edge = Edge::with_backend("forward-bodyless", 9001).unwrap();
+fn answers_without_a_body_end_with_their_head(version: Version) {
+    let edge = edge_for_all("forward-bodyless");
     let backend = Backend::start(edge.port(9001), |conversation| {
         while let Some(request) = conversation.request()? {
             let text = String::from_utf8_lossy(&request).into_owned();
@@ -331,45 +407,43 @@ fn answers_without_a_body_end_with_their_head() {
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     for (method, path, status) in [
         ("GET", "/204", 204),
         ("GET", "/304", 304),
         ("HEAD", "/head", 200),
         ("HEAD", "/head-chunked", 200),
     ] {
-        let answer = client
-            .exchange(format!("{method} {path} HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-            .unwrap();
-        assert_eq!(answer.status, status, "{path}");
+        let request = Request::builder().method(method).uri(url(path));
+        let answer = client.exchange(request.body(body("")).unwrap()).unwrap();
+        assert_eq!(answer.status(), status, "{path}");
         if path == "/head" {
-            assert_eq!(answer.header("content-length"), Some("99"));
+            assert_eq!(answer.headers()["content-length"], "99");
         }
         // Had a body been waited for or made up, this would hang or be garbage.
-        let next = client
-            .exchange(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-            .unwrap();
-        assert_eq!(next.text(), "ok", "after {path}");
+        let next = client.exchange(get("/")).unwrap();
+        assert_eq!(next.body(), "ok", "after {path}");
     }
     assert_eq!(backend.connections(), 1);
 }
 
-#[test]
-fn an_answer_that_ends_with_its_connection_is_framed_anew() {
-    let edge = Edge::with_backend("forward-until-close", 9001).unwrap();
+fn an_answer_that_ends_with_its_connection_is_framed_anew(version: Version) {
+    let edge = edge_for_all("forward-until-close");
     let _backend = Backend::start(edge.port(9001), |conversation| {
         conversation.request()?;
         conversation.send("HTTP/1.0 200 OK\r\n\r\nold and long")
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     for _ in 0..2 {
-        let answer = client
-            .exchange(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
-            .unwrap();
-        assert_eq!(answer.text(), "old and long");
-        assert_eq!(answer.header("transfer-encoding"), Some("chunked"));
+        let answer = client.exchange(get("/")).unwrap();
+        assert_eq!(answer.body(), "old and long");
+        let is_chunked = answer
+            .headers()
+            .get("transfer-encoding")
+            .is_some_and(|it| it == "chunked");
+        assert_eq!(is_chunked, version == Version::H1);
     }
 }
 

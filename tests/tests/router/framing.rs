@@ -4,18 +4,26 @@
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use harness::ca::KeyKind;
-use harness::clients::http1::{Connection, TlsClient};
-use harness::clients::http2::{self, H2Connection};
+use harness::clients::any::{Version, body};
+use harness::clients::http1::Connection;
 use harness::edge::{Edge, Upstream, route_file};
 use harness::servers::backend::Backend;
 use harness::servers::http2::Http2Backend;
+use http::Request;
+
+use crate::every_protocol::for_every_protocol;
+
+for_every_protocol! {
+    every_response_is_complete,
+}
 
 pub(crate) const HTTP1: &str = "one.example.org";
 pub(crate) const HTTP2: &str = "two.example.org";
 
 /// An edge where [`HTTP1`] leads to port 9001 and [`HTTP2`] to port 9002.
 pub(crate) fn both_protocols(label: &str) -> Edge {
-    let edge = Edge::new(label).unwrap();
+    let mut edge = Edge::new(label).unwrap();
+    edge.http3 = true;
     edge.certificate("all", &["*.example.org"], KeyKind::Ecdsa)
         .unwrap();
     let upstreams = [
@@ -171,28 +179,22 @@ fn every_response_is_framed_for_http1_clients() {
     }
 }
 
-#[test]
-fn every_response_is_framed_for_http2_clients() {
-    let edge = both_protocols("framing-http2");
+fn every_response_is_complete(version: Version) {
+    let edge = both_protocols("framing");
     let _endpoints = endpoints(&edge);
     let _router = edge.start().unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut client = H2Connection::open(&tls, edge.https[0], HTTP1).await?;
-        for (host, method, path) in cases() {
-            let (case, uri) = (Case::new(method, &path), format!("https://{host}{path}"));
-            let request = http::Request::builder().method(method).uri(&uri).body(())?;
-            let response = http2::read(client.start(request).await?).await?;
-            let got = (response.status, &*response.body);
-            assert_eq!(got, (case.status, case.sent().as_bytes()), "{method} {uri}");
-            assert!(
-                case.status != 204 || !response.headers.contains_key("content-length"),
-                "{uri}"
-            );
-        }
-        Ok(())
-    })
-    .unwrap();
+    let mut client = edge.client(version, HTTP1).unwrap();
+    for (host, method, path) in cases() {
+        let (case, uri) = (Case::new(method, &path), format!("https://{host}{path}"));
+        let request = Request::builder().method(method).uri(&uri);
+        let response = client.exchange(request.body(body("")).unwrap()).unwrap();
+        assert_eq!(response.status(), case.status, "{method} {uri}");
+        assert_eq!(response.body(), case.sent(), "{method} {uri}");
+        assert!(
+            case.status != 204 || !response.headers().contains_key("content-length"),
+            "{uri}"
+        );
+    }
 }
 
 #[test]

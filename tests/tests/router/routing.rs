@@ -7,13 +7,17 @@ use harness::edge::router;
 use harness::edge::{Edge, Upstream, route_file};
 use harness::servers::backend::Backend;
 
-use crate::every_protocol::for_every_protocol;
+use crate::every_protocol::{for_every_protocol, for_multiplexed_protocols};
 
 for_every_protocol! {
     exact_names_suffixes_and_the_longest_match,
     an_unknown_host_gets_404_without_a_word_about_the_inside,
     a_host_that_the_certificate_does_not_cover_is_misdirected,
     requests_on_one_connection_go_where_each_of_them_says,
+}
+
+for_multiplexed_protocols! {
+    an_authority_that_contradicts_host_is_refused,
 }
 
 /// An edge with a certificate for `*.example.org` and `*.k8s.example.org`.
@@ -200,13 +204,12 @@ fn requests_on_one_connection_go_where_each_of_them_says(version: Version) {
     );
 }
 
-#[test]
-fn an_authority_that_contradicts_host_is_refused_over_http2() {
+fn an_authority_that_contradicts_host_is_refused(version: Version) {
     let edge = edge("routing-authority");
     let acme = tenant(&edge, "acme", 9001, &["acme.example.org"]);
     let globex = tenant(&edge, "globex", 9002, &["globex.example.org"]);
     let _router = edge.start().unwrap();
-    let mut client = edge.client(Version::H2, "acme.example.org").unwrap();
+    let mut client = edge.client(version, "acme.example.org").unwrap();
     let request =
         http::Request::get("https://acme.example.org/").header("host", "globex.example.org");
     if let Ok(response) = client.exchange(request.body(body("")).unwrap()) {

@@ -5,19 +5,19 @@ use std::time::Instant;
 use harness::ca::KeyKind;
 use harness::clients::any::Version;
 use harness::clients::blocking::Download;
-use harness::clients::http1::{Connection, Response, TlsClient};
-use harness::clients::http2::{self, H2Connection};
+use harness::clients::http1::{Connection, Response};
 use harness::edge::upgradable::Upgradable;
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
 use harness::servers::http2::Http2Backend;
 use harness::wait;
 
-use crate::every_protocol::for_every_protocol;
+use crate::every_protocol::{self, fetch, for_every_protocol, for_multiplexed_protocols};
 
 for_every_protocol! {
     a_hung_backend_cannot_take_every_client_connection,
     limits_on_requests_and_connections_are_exact_over_all_workers,
+    http2_connections_count_while_they_carry_a_request,
     requests_over_the_rate_get_429,
     only_the_operator_raises_a_limit,
     a_watch_does_not_keep_an_old_snapshot,
@@ -25,6 +25,10 @@ for_every_protocol! {
     traffic_is_counted_by_tenant_over_all_workers,
     requests_of_the_old_process_stay_counted_after_an_upgrade,
     an_upgrade_grants_no_new_burst,
+}
+
+for_multiplexed_protocols! {
+    a_hung_backend_cannot_take_every_file_descriptor,
 }
 
 /// A second upstream of the tenant that owns [`HOST`].
@@ -80,11 +84,6 @@ pub(crate) fn watch(edge: &Edge, host: &str) -> Result<Connection, String> {
     }
 }
 
-fn response(edge: &Edge, version: Version, host: &str) -> http::Response<bytes::Bytes> {
-    let mut client = edge.client(version, host).unwrap();
-    client.get(&format!("https://{host}/")).unwrap()
-}
-
 /// Opens a watch of [`HOST`], unless it is rejected.
 fn hold(edge: &Edge, version: Version) -> Option<Download> {
     let client = edge.client(version, HOST).unwrap();
@@ -96,31 +95,24 @@ fn limited(limit: &str) -> String {
     format!("router_tenant_limited_total{{tenant=\"acme\",limit=\"{limit}\"}}")
 }
 
-#[test]
-fn a_hung_backend_cannot_take_every_file_descriptor() {
+fn a_hung_backend_cannot_take_every_file_descriptor(version: Version) {
     let (edge, backend) = two_tenants("limit-descriptors", "", "");
     let router = edge.start_under(&["prlimit", "--nofile=300"]).unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut held = Vec::new();
-        for _ in 0..3 {
-            let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-            let mut watches = Vec::new();
-            for _ in 0..100 {
-                let request = http::Request::get(format!("https://{HOST}/watch")).body(())?;
-                watches.push(client.start(request).await?.await?);
-            }
-            held.push((client, watches));
+    let mut clients = [(); 3].map(|()| edge.client(version, HOST).unwrap());
+    let mut watches = Vec::new();
+    for client in &mut clients {
+        for _ in 0..100 {
+            let request = every_protocol::get("/watch");
+            watches.push(client.start(request).unwrap().head().unwrap());
         }
-        let last = held[2].1.last().unwrap();
-        assert_eq!(last.status(), 503);
-        assert_eq!(last.headers()["retry-after"], "1");
-        assert_eq!(get(&edge, NEIGHBOUR).status, 200);
-        let rejected = router.metric(&limited("tenant-connection-share"))?;
-        assert_eq!(rejected, 300 - backend.count("GET /watch") as u64);
-        Ok(())
-    })
-    .unwrap();
+    }
+    let last = watches.last().unwrap();
+    assert_eq!(last.status(), 503);
+    assert_eq!(last.headers()["retry-after"], "1");
+    assert_eq!(get(&edge, NEIGHBOUR).status, 200);
+    let rejected = router.metric(&limited("tenant-connection-share")).unwrap();
+    assert_eq!(rejected, 300 - backend.count("GET /watch") as u64);
+    drop(watches);
     wait::until_true("the tenant to be served again", || {
         get(&edge, HOST).status == 200
     })
@@ -133,7 +125,7 @@ fn a_hung_backend_cannot_take_every_client_connection(version: Version) {
     let router = edge.start().unwrap();
     let watches: Vec<_> = (0..15).filter_map(|_| hold(&edge, version)).collect();
     assert_eq!(watches.len(), 10);
-    assert_eq!(response(&edge, version, NEIGHBOUR).status(), 200);
+    assert_eq!(fetch(&edge, version, NEIGHBOUR).status(), 200);
     assert_eq!(router.metric(&limited("tenant-request-share")).unwrap(), 5);
     router
         .wait_for_log(&["WARN", "over a limit", "acme"])
@@ -151,7 +143,7 @@ fn limits_on_requests_and_connections_are_exact_over_all_workers(version: Versio
             edge.workers = 3;
             let router = edge.start().unwrap();
             let mut watches: Vec<_> = (0..4).map(|_| hold(&edge, version).unwrap()).collect();
-            let rejected = response(&edge, version, HOST);
+            let rejected = fetch(&edge, version, HOST);
             assert_eq!(
                 (
                     rejected.status().as_u16(),
@@ -162,23 +154,18 @@ fn limits_on_requests_and_connections_are_exact_over_all_workers(version: Versio
             let limit = format!("{level}-{name}-limit");
             assert_eq!(router.metric(&limited(&limit)).unwrap(), 1, "{limit}");
             router.wait_for_log(&["access", &limit, "acme"]).unwrap();
-            assert_eq!(
-                response(&edge, version, SIBLING).status(),
-                sibling,
-                "{limit}"
-            );
-            assert_eq!(response(&edge, version, NEIGHBOUR).status(), 200, "{limit}");
+            assert_eq!(fetch(&edge, version, SIBLING).status(), sibling, "{limit}");
+            assert_eq!(fetch(&edge, version, NEIGHBOUR).status(), 200, "{limit}");
             watches.pop();
             wait::until_true("the slot to be free", || {
-                response(&edge, version, HOST).status() == 200
+                fetch(&edge, version, HOST).status() == 200
             })
             .unwrap();
         }
     }
 }
 
-#[test]
-fn http2_connections_count_while_they_carry_a_request() {
+fn http2_connections_count_while_they_carry_a_request(version: Version) {
     let (edge, _backend) = two_tenants("limit-http2", "", "");
     let _http2 = Http2Backend::start(edge.port(9002), 2, |request, mut respond| async move {
         let is_watch = request.uri().path() == "/watch";
@@ -192,7 +179,7 @@ fn http2_connections_count_while_they_carry_a_request() {
     write_acme(&edge, 9002, "", "protocol: http2, limits: {connections: 2}");
     let router = edge.start().unwrap();
     for round in 1..=2 {
-        let watches: Vec<_> = (0..5).filter_map(|_| watch(&edge, HOST).ok()).collect();
+        let watches: Vec<_> = (0..5).filter_map(|_| hold(&edge, version)).collect();
         assert_eq!(watches.len(), 4);
         assert_eq!(
             router
@@ -231,9 +218,9 @@ fn requests_over_the_rate_get_429(version: Version) {
         let allowed = 3..=3 * (started.elapsed().as_secs() as usize + 2);
         assert!(allowed.contains(&backend.count("GET / ")));
         assert_eq!(router.metric(&limited(limit)).unwrap(), 1);
-        assert_eq!(response(&edge, version, NEIGHBOUR).status(), 200);
+        assert_eq!(fetch(&edge, version, NEIGHBOUR).status(), 200);
         wait::until_true("the rate to refill", || {
-            response(&edge, version, HOST).status() == 200
+            fetch(&edge, version, HOST).status() == 200
         })
         .unwrap();
     }
@@ -244,7 +231,7 @@ fn only_the_operator_raises_a_limit(version: Version) {
     edge.more = "limits: {per_tenant: {requests: 1}}\n".into();
     let router = edge.start().unwrap();
     let _first = hold(&edge, version).unwrap();
-    assert_eq!(response(&edge, version, HOST).status(), 503);
+    assert_eq!(fetch(&edge, version, HOST).status(), 503);
     edge.more =
         "limits: {per_tenant: {requests: 1}, tenants: {acme: {per_tenant: {requests: 2}}}}\n"
             .into();
@@ -253,7 +240,7 @@ fn only_the_operator_raises_a_limit(version: Version) {
         .wait_for_metric("router_snapshot_generation ", 2)
         .unwrap();
     let _second = hold(&edge, version).unwrap();
-    assert_eq!(response(&edge, version, HOST).status(), 503);
+    assert_eq!(fetch(&edge, version, HOST).status(), 503);
 }
 
 fn a_watch_does_not_keep_an_old_snapshot(version: Version) {
@@ -282,10 +269,10 @@ fn an_upstreams_requests_stay_counted_when_its_endpoints_change(version: Version
     router
         .wait_for_metric("router_snapshot_generation ", 2)
         .unwrap();
-    assert_eq!(response(&edge, version, HOST).status(), 503);
+    assert_eq!(fetch(&edge, version, HOST).status(), 503);
     drop(held);
     wait::until_true("the slot to be free", || {
-        response(&edge, version, HOST).status() == 200
+        fetch(&edge, version, HOST).status() == 200
     })
     .unwrap();
 }
@@ -301,7 +288,7 @@ fn traffic_is_counted_by_tenant_over_all_workers(version: Version) {
     edge.workers = 3;
     let router = edge.start().unwrap();
     for host in [HOST, NEIGHBOUR, NEIGHBOUR].repeat(5) {
-        response(&edge, version, host);
+        fetch(&edge, version, host);
     }
     for (sample, count) in [
         (r#"requests_total{tenant="acme",status="5xx"}"#, 5),
@@ -333,7 +320,7 @@ fn requests_of_the_old_process_stay_counted_after_an_upgrade(version: Version) {
         for request in old {
             for _ in 0..5 {
                 assert_eq!(
-                    [HOST, NEIGHBOUR].map(|it| response(&edge, version, it).status()),
+                    [HOST, NEIGHBOUR].map(|it| fetch(&edge, version, it).status()),
                     [503, 200]
                 );
             }
@@ -348,7 +335,7 @@ fn an_upgrade_grants_no_new_burst(version: Version) {
     let mut router = Upgradable::start(&edge).unwrap();
     let burst = || {
         (0..15)
-            .filter(|_| response(&edge, version, HOST).status() == 200)
+            .filter(|_| fetch(&edge, version, HOST).status() == 200)
             .count()
     };
     let (start, before) = (Instant::now(), burst());

@@ -1,21 +1,31 @@
 //! What an upstream may do wrong, and what the client gets then.
 
+use std::io::Read as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use harness::clients::http1::TlsClient;
-use harness::clients::http2::{self, H2Connection};
+use harness::clients::any::Version;
 use harness::clients::load::Load;
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::{Backend, OK};
 use harness::servers::nginx::Ingress;
+use hyper::ext::ReasonPhrase;
 
-fn get(path: &str) -> String {
-    format!("GET {path} HTTP/1.1\r\nHost: {HOST}\r\n\r\n")
-}
+use crate::every_protocol::{edge_for_all, for_every_protocol, get, post};
 
-fn post(path: &str) -> String {
-    format!("POST {path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n\r\nhello")
+for_every_protocol! {
+    bad_framing_is_502_and_harms_nobody_else,
+    what_comes_behind_an_answer_is_nobodys,
+    a_body_that_turns_bad_ends_the_answer_short,
+    a_get_on_a_stale_connection_is_sent_once_more,
+    a_post_on_a_stale_connection_is_not,
+    a_connection_that_the_ingress_closes_is_not_used_again,
+    connections_are_used_again,
+    an_answer_that_says_close_ends_the_connection,
+    an_endpoint_that_refuses_is_passed_over_and_rests,
+    an_endpoint_comes_back_after_its_rest,
+    no_get_fails_when_a_worker_dies,
+    load_is_spread_over_the_workers,
 }
 
 /// Heads that no client may ever see. Each is followed by the answer to nobody's question.
@@ -84,10 +94,9 @@ const BAD_HEADS: &[(&str, &str)] = &[
     ),
 ];
 
-#[test]
-fn bad_framing_is_502_and_harms_nobody_else() {
+fn bad_framing_is_502_and_harms_nobody_else(version: Version) {
     for (number, (what, bad)) in BAD_HEADS.iter().enumerate() {
-        let edge = Edge::with_backend(&format!("upstream-bad-{number}"), 9001).unwrap();
+        let edge = edge_for_all(&format!("upstream-bad-{number}"));
         let bad = bad.to_string();
         let backend = Backend::start(edge.port(9001), move |conversation| {
             while let Some(request) = conversation.request()? {
@@ -99,13 +108,14 @@ fn bad_framing_is_502_and_harms_nobody_else() {
         .unwrap();
         let _router = edge.start().unwrap();
         // Another client is served over the upstream connection that the bad answer will use.
-        let mut other = edge.connect(HOST).unwrap();
-        assert_eq!(other.exchange(get("/good")).unwrap().text(), "ok");
+        let mut other = edge.client(version, HOST).unwrap();
+        assert_eq!(other.exchange(get("/good")).unwrap().body(), "ok");
 
-        let mut victim = edge.connect(HOST).unwrap();
+        let mut victim = edge.client(version, HOST).unwrap();
         let answer = victim.exchange(get("/bad")).unwrap();
-        assert_eq!(answer.status, 502, "{what}");
-        let whole = String::from_utf8_lossy(&answer.head).into_owned() + &answer.text();
+        assert_eq!(answer.status(), 502, "{what}");
+        let whole =
+            format!("{answer:?} {:?}", answer.extensions().get::<ReasonPhrase>()).to_uppercase();
         assert!(!whole.contains("EVIL"), "{what}: {whole:?}");
         assert_eq!(
             backend.count("/bad"),
@@ -113,18 +123,18 @@ fn bad_framing_is_502_and_harms_nobody_else() {
             "{what}: an answered request was sent again"
         );
 
-        for client in [&mut other, &mut edge.connect(HOST).unwrap()] {
+        for client in [&mut other, &mut edge.client(version, HOST).unwrap()] {
             for _ in 0..3 {
                 let answer = client.exchange(get("/good")).unwrap();
-                assert_eq!((answer.status, answer.text()), (200, "ok".into()), "{what}");
+                assert_eq!(answer.status(), 200, "{what}");
+                assert_eq!(answer.body(), "ok", "{what}");
             }
         }
     }
 }
 
-#[test]
-fn what_comes_behind_an_answer_is_nobodys() {
-    let edge = Edge::with_backend("upstream-surplus", 9001).unwrap();
+fn what_comes_behind_an_answer_is_nobodys(version: Version) {
+    let edge = edge_for_all("upstream-surplus");
     let backend = Backend::start(edge.port(9001), |conversation| {
         while let Some(request) = conversation.request()? {
             if request.starts_with(b"GET /split") {
@@ -139,11 +149,11 @@ fn what_comes_behind_an_answer_is_nobodys() {
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut first = edge.connect(HOST).unwrap();
-    assert_eq!(first.exchange(get("/split")).unwrap().text(), "ok");
-    for client in [&mut first, &mut edge.connect(HOST).unwrap()] {
+    let mut first = edge.client(version, HOST).unwrap();
+    assert_eq!(first.exchange(get("/split")).unwrap().body(), "ok");
+    for client in [&mut first, &mut edge.client(version, HOST).unwrap()] {
         assert_eq!(
-            client.exchange(get("/next")).unwrap().text(),
+            client.exchange(get("/next")).unwrap().body(),
             "ok",
             "the surplus was served"
         );
@@ -154,8 +164,7 @@ fn what_comes_behind_an_answer_is_nobodys() {
     );
 }
 
-#[test]
-fn a_body_that_turns_bad_ends_the_answer_short() {
+fn a_body_that_turns_bad_ends_the_answer_short(version: Version) {
     for (number, (what, body)) in [
         (
             "a bad chunk size",
@@ -177,7 +186,7 @@ fn a_body_that_turns_bad_ends_the_answer_short() {
     .into_iter()
     .enumerate()
     {
-        let edge = Edge::with_backend(&format!("upstream-short-{number}"), 9001).unwrap();
+        let edge = edge_for_all(&format!("upstream-short-{number}"));
         let answer = format!("HTTP/1.1 200 OK\r\n{body}");
         let _backend = Backend::start(edge.port(9001), move |conversation| {
             match conversation.request()? {
@@ -188,28 +197,20 @@ fn a_body_that_turns_bad_ends_the_answer_short() {
         })
         .unwrap();
         let _router = edge.start().unwrap();
-        let mut victim = edge.connect(HOST).unwrap();
-        victim.send(get("/bad")).unwrap();
-        let bytes = victim.rest().unwrap();
-        let text = String::from_utf8_lossy(&bytes);
-        assert!(!text.contains("EVIL"), "{what}: {text:?}");
-        assert!(
-            !text.ends_with("0\r\n\r\n"),
-            "{what}: a cut answer looks whole: {text:?}"
-        );
-
-        // Over HTTP/2 the stream is reset, and the connection lives.
-        let tls = TlsClient::new(&edge.ca, &["h2"]);
-        http2::run(async {
-            let mut connection = H2Connection::open(&tls, edge.https[0], HOST).await?;
-            let cut = connection.get(HOST, "/bad").await;
-            if let Ok(answer) = cut {
-                assert_eq!(answer.status, 502, "{what}: a cut answer looks whole");
-            }
-            assert_eq!(connection.get(HOST, "/good").await?.body, b"ok");
-            Ok(())
-        })
-        .unwrap();
+        let mut victim = edge.client(version, HOST).unwrap();
+        // The router may notice before it has sent the head.
+        if let Ok(mut cut) = victim.start(get("/bad")).unwrap().head()
+            && cut.status() != 502
+        {
+            let mut bytes = Vec::new();
+            let result = cut.body_mut().read_to_end(&mut bytes);
+            assert!(b"first".starts_with(&bytes), "{what}: {bytes:?}");
+            assert!(result.is_err(), "{what}: a cut answer looks whole");
+        }
+        // Only the stream is reset, and the connection lives.
+        if version != Version::H1 {
+            assert_eq!(victim.exchange(get("/good")).unwrap().body(), "ok");
+        }
     }
 }
 
@@ -228,14 +229,13 @@ fn stale(edge: &Edge) -> Backend {
     .unwrap()
 }
 
-#[test]
-fn a_get_on_a_stale_connection_is_sent_once_more() {
-    let edge = Edge::with_backend("upstream-stale-get", 9001).unwrap();
+fn a_get_on_a_stale_connection_is_sent_once_more(version: Version) {
+    let edge = edge_for_all("upstream-stale-get");
     let backend = stale(&edge);
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    assert_eq!(client.exchange(get("/first")).unwrap().status, 200);
-    assert_eq!(client.exchange(get("/second")).unwrap().status, 200);
+    let mut client = edge.client(version, HOST).unwrap();
+    assert_eq!(client.exchange(get("/first")).unwrap().status(), 200);
+    assert_eq!(client.exchange(get("/second")).unwrap().status(), 200);
     assert_eq!(
         backend.count("GET /second "),
         2,
@@ -244,32 +244,30 @@ fn a_get_on_a_stale_connection_is_sent_once_more() {
     assert_eq!(backend.connections(), 2);
 }
 
-#[test]
-fn a_post_on_a_stale_connection_is_not() {
-    let edge = Edge::with_backend("upstream-stale-post", 9001).unwrap();
+fn a_post_on_a_stale_connection_is_not(version: Version) {
+    let edge = edge_for_all("upstream-stale-post");
     let backend = stale(&edge);
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    assert_eq!(client.exchange(get("/first")).unwrap().status, 200);
+    let mut client = edge.client(version, HOST).unwrap();
+    assert_eq!(client.exchange(get("/first")).unwrap().status(), 200);
     let answer = client.exchange(post("/second")).unwrap();
-    assert_eq!(answer.status, 502);
+    assert_eq!(answer.status(), 502);
     assert_eq!(backend.count("POST /second "), 1, "a POST was sent twice");
 }
 
-#[test]
-fn a_connection_that_the_ingress_closes_is_not_used_again() {
-    let edge = Edge::with_backend("upstream-closed", 9001).unwrap();
+fn a_connection_that_the_ingress_closes_is_not_used_again(version: Version) {
+    let edge = edge_for_all("upstream-closed");
     let backend = Backend::start(edge.port(9001), |conversation| {
         conversation.request()?;
         conversation.send(OK)
     })
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     for number in 1..=5 {
         // A POST could not be repaired by a second attempt.
         assert_eq!(
-            client.exchange(post("/")).unwrap().status,
+            client.exchange(post("/")).unwrap().status(),
             200,
             "request {number}"
         );
@@ -278,15 +276,14 @@ fn a_connection_that_the_ingress_closes_is_not_used_again() {
     assert_eq!(backend.count("POST / "), 5);
 }
 
-#[test]
-fn connections_are_used_again() {
-    let edge = Edge::with_backend("upstream-reuse", 9001).unwrap();
+fn connections_are_used_again(version: Version) {
+    let edge = edge_for_all("upstream-reuse");
     let backend = Backend::answering(edge.port(9001), OK).unwrap();
     let _router = edge.start().unwrap();
     for _ in 0..5 {
-        let mut client = edge.connect(HOST).unwrap();
+        let mut client = edge.client(version, HOST).unwrap();
         for _ in 0..5 {
-            assert_eq!(client.exchange(post("/")).unwrap().status, 200);
+            assert_eq!(client.exchange(post("/")).unwrap().status(), 200);
         }
     }
     assert_eq!(backend.count("POST / "), 25);
@@ -297,30 +294,28 @@ fn connections_are_used_again() {
     );
 }
 
-#[test]
-fn an_answer_that_says_close_ends_the_connection() {
-    let edge = Edge::with_backend("upstream-says-close", 9001).unwrap();
+fn an_answer_that_says_close_ends_the_connection(version: Version) {
+    let edge = edge_for_all("upstream-says-close");
     let backend = Backend::answering(
         edge.port(9001),
         "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok",
     )
     .unwrap();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     for _ in 0..3 {
         let answer = client.exchange(get("/")).unwrap();
-        assert_eq!(answer.status, 200);
+        assert_eq!(answer.status(), 200);
         assert!(
-            !answer.closes(),
+            !answer.headers().contains_key("connection"),
             "the upstream's connection is no business of the client's"
         );
     }
     assert_eq!(backend.connections(), 3);
 }
 
-#[test]
-fn an_endpoint_that_refuses_is_passed_over_and_rests() {
-    let mut edge = Edge::with_backend("upstream-refuses", 9001).unwrap();
+fn an_endpoint_that_refuses_is_passed_over_and_rests(version: Version) {
+    let mut edge = edge_for_all("upstream-refuses");
     edge.more = "timeouts:\n  endpoint_rest: 1h\n".into();
     let endpoints = [edge.port(9001), edge.port(9002)];
     let routes = route_file(
@@ -333,9 +328,9 @@ fn an_endpoint_that_refuses_is_passed_over_and_rests() {
     let _router = edge.start().unwrap();
     // Each on a connection of its own upstream, since the answer is POST: no retry could hide it.
     for number in 0..40 {
-        let mut client = edge.connect(HOST).unwrap();
+        let mut client = edge.client(version, HOST).unwrap();
         assert_eq!(
-            client.exchange(post("/")).unwrap().status,
+            client.exchange(post("/")).unwrap().status(),
             200,
             "request {number}"
         );
@@ -345,42 +340,40 @@ fn an_endpoint_that_refuses_is_passed_over_and_rests() {
     let back = Backend::answering(edge.port(9002), OK).unwrap();
     for _ in 0..20 {
         assert_eq!(
-            edge.connect(HOST)
+            edge.client(version, HOST)
                 .unwrap()
                 .exchange(get("/"))
                 .unwrap()
-                .status,
+                .status(),
             200
         );
     }
     assert_eq!(back.connections(), 0, "a resting endpoint was asked");
 }
 
-#[test]
-fn an_endpoint_comes_back_after_its_rest() {
-    let mut edge = Edge::with_backend("upstream-returns", 9001).unwrap();
+fn an_endpoint_comes_back_after_its_rest(version: Version) {
+    let mut edge = edge_for_all("upstream-returns");
     edge.more = "timeouts:\n  endpoint_rest: 100ms\n".into();
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     let answer = client.exchange(get("/")).unwrap();
     assert!(
-        matches!(answer.status, 502 | 503),
+        matches!(answer.status().as_u16(), 502 | 503),
         "nobody is there: {}",
-        answer.status
+        answer.status()
     );
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     harness::wait::until_true("the endpoint to be asked again", || {
-        let answer = edge.connect(HOST).and_then(|mut it| it.exchange(get("/")));
-        answer.is_ok_and(|it| it.status == 200)
+        let answer = edge
+            .client(version, HOST)
+            .and_then(|mut it| it.exchange(get("/")));
+        answer.is_ok_and(|it| it.status() == 200)
     })
     .unwrap();
 }
 
-#[test]
-fn no_get_fails_when_a_worker_dies() {
-    let edge = Edge::new("upstream-death").unwrap();
-    edge.certificate("acme", &["*.acme.example.org"], harness::ca::KeyKind::Ecdsa)
-        .unwrap();
+fn no_get_fails_when_a_worker_dies(version: Version) {
+    let edge = edge_for_all("upstream-death");
     let endpoints = [edge.port(31381), edge.port(31382)];
     let mut first = Ingress::plain("acme", "a1", endpoints[0])
         .start(edge.folder())
@@ -396,7 +389,7 @@ fn no_get_fails_when_a_worker_dies() {
     edge.routes("acme", &routes).unwrap();
     let _router = edge.start().unwrap();
 
-    let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
+    let tls = version.tls(&edge.ca);
     let load = Load::start(6, &tls, edge.https[0], &[HOST], None);
     load.wait_for(200).unwrap();
     first.process.crash();
@@ -411,9 +404,8 @@ fn no_get_fails_when_a_worker_dies() {
     assert_eq!(tally.workers.len(), 2, "{:?}", tally.workers);
 }
 
-#[test]
-fn load_is_spread_over_the_workers() {
-    let edge = Edge::with_backend("upstream-spread", 9001).unwrap();
+fn load_is_spread_over_the_workers(version: Version) {
+    let edge = edge_for_all("upstream-spread");
     let endpoints = [edge.port(9001), edge.port(9002), edge.port(9003)];
     let routes = route_file(
         "acme",
@@ -437,7 +429,7 @@ fn load_is_spread_over_the_workers() {
         })
         .collect();
     let _router = edge.start().unwrap();
-    let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
+    let tls = version.tls(&edge.ca);
     let load = Load::start(6, &tls, edge.https[0], &[HOST], None);
     load.wait_for(600).unwrap();
     let tally = load.finish();
