@@ -5,12 +5,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use harness::address::Claim;
+use harness::clients::any::Version;
 use harness::edge::router::tool;
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
 use harness::wait;
 
-use crate::tenant_limits::get;
+use crate::every_protocol::{edge_for_all, fetch, for_every_protocol, get};
+
+for_every_protocol! {
+    weights_divide_the_requests,
+    a_name_is_followed_by_ttl_and_keeps_its_last_good_addresses,
+    a_name_that_does_not_resolve_yet_is_a_warning,
+    the_last_good_addresses_survive_a_failing_a_query_and_a_restart,
+}
 
 const FAILING: &str = "router_endpoint_names_failing ";
 
@@ -86,9 +94,8 @@ fn respond(query: &[u8], addresses: &[SocketAddr]) -> Vec<u8> {
     response
 }
 
-#[test]
-fn weights_divide_the_requests() {
-    let edge = Edge::with_backend("weights", 9001).unwrap();
+fn weights_divide_the_requests(version: Version) {
+    let edge = edge_for_all("weights");
     let [light, heavy] = [9001, 9002].map(|it| Backend::answering(edge.port(it), OK).unwrap());
     route(
         &edge,
@@ -99,11 +106,11 @@ fn weights_divide_the_requests() {
         ),
     );
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
     let mut send = |count| {
         for _ in 0..count {
-            let response = client.exchange(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"));
-            assert_eq!(response.unwrap().status, 200);
+            let response = client.exchange(get("/"));
+            assert_eq!(response.unwrap().status(), 200);
         }
     };
     send(500);
@@ -117,23 +124,23 @@ fn weights_divide_the_requests() {
     send(20);
 }
 
-#[test]
-fn a_name_is_followed_by_ttl_and_keeps_its_last_good_addresses() {
-    let (mut edge, other) = (
-        Edge::with_backend("names", 9001).unwrap(),
-        Claim::new().unwrap(),
-    );
+fn a_name_is_followed_by_ttl_and_keeps_its_last_good_addresses(version: Version) {
+    let (mut edge, other) = (edge_for_all("names"), Claim::new().unwrap());
     let [old, new] =
         [edge.port(9001), other.port(9001)].map(|it| Backend::answering(it, OK).unwrap());
     let records = name_server(&mut edge, &[old.address()]);
     route(&edge, "'app.example.org:9001'");
     let router = edge.start().unwrap();
-    assert_eq!(get(&edge, HOST).status, 200, "the first request");
+    assert_eq!(
+        fetch(&edge, version, HOST).status(),
+        200,
+        "the first request"
+    );
     let change_to = |addresses: &[SocketAddr]| {
         *records.lock().unwrap() = addresses.to_vec();
         let expected = addresses.iter().copied().collect();
         wait::until_true("new endpoints", || {
-            assert_eq!(get(&edge, HOST).status, 200);
+            assert_eq!(fetch(&edge, version, HOST).status(), 200);
             router.endpoints(HOST).unwrap() == expected
         })
         .unwrap();
@@ -151,15 +158,14 @@ fn a_name_is_followed_by_ttl_and_keeps_its_last_good_addresses() {
     records.lock().unwrap().clear();
     router.wait_for_metric(FAILING, 1).unwrap();
     let before = new.count("GET");
-    assert_eq!(get(&edge, HOST).status, 200);
+    assert_eq!(fetch(&edge, version, HOST).status(), 200);
     assert_eq!(new.count("GET"), before + 1);
     change_to(&[old.address()]);
     router.wait_for_metric(FAILING, 0).unwrap();
 }
 
-#[test]
-fn a_name_that_does_not_resolve_yet_is_a_warning() {
-    let mut edge = Edge::with_backend("names-late", 9001).unwrap();
+fn a_name_that_does_not_resolve_yet_is_a_warning(version: Version) {
+    let mut edge = edge_for_all("names-late");
     let backend = Backend::answering(edge.port(9001), OK).unwrap();
     let records = name_server(&mut edge, &[]);
     route(&edge, "'app.example.org:9001'");
@@ -173,20 +179,19 @@ fn a_name_that_does_not_resolve_yet_is_a_warning() {
         checked.status.success() && checked.stderr.contains("cannot resolve app.example.org"),
         "{checked:?}"
     );
-    assert_eq!(get(&edge, HOST).status, 503);
+    assert_eq!(fetch(&edge, version, HOST).status(), 503);
     records.lock().unwrap().push(backend.address());
-    wait::until_true("200", || get(&edge, HOST).status == 200).unwrap();
+    wait::until_true("200", || fetch(&edge, version, HOST).status() == 200).unwrap();
 }
 
-#[test]
-fn the_last_good_addresses_survive_a_failing_a_query_and_a_restart() {
-    let mut edge = Edge::with_backend("names-saved", 9001).unwrap();
+fn the_last_good_addresses_survive_a_failing_a_query_and_a_restart(version: Version) {
+    let mut edge = edge_for_all("names-saved");
     let backend = Backend::answering(edge.port(9001), OK).unwrap();
     let records = name_server(&mut edge, &[]);
     route(&edge, "'app.example.org:9001'");
     let router = edge.start().unwrap();
     records.lock().unwrap().push(backend.address());
-    wait::until_true("200", || get(&edge, HOST).status == 200).unwrap();
+    wait::until_true("200", || fetch(&edge, version, HOST).status() == 200).unwrap();
     *records.lock().unwrap() = vec!["[::1]:9001".parse().unwrap()];
     router.wait_for_metric(FAILING, 1).unwrap();
     assert!(
@@ -197,5 +202,5 @@ fn the_last_good_addresses_survive_a_failing_a_query_and_a_restart() {
     );
     drop(router);
     let _router = edge.start().unwrap();
-    assert_eq!(get(&edge, HOST).status, 200);
+    assert_eq!(fetch(&edge, version, HOST).status(), 200);
 }

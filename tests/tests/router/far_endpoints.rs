@@ -1,16 +1,25 @@
 //! Endpoints at the end of a long line.
 
 use std::future::poll_fn;
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use harness::clients::any::Version;
 use harness::edge::{Edge, HOST};
 use harness::hosts::line::{Line, Shape};
 use harness::hosts::namespace::Namespace;
 use harness::servers::backend::{Backend, OK};
 use harness::servers::http2::Http2Backend;
 
-use crate::tenant_limits::{get, send};
+use crate::every_protocol::{edge_for_all, fetch, for_every_protocol, get, post, url};
+
+for_every_protocol! {
+    the_receive_buffer_grows_while_the_client_keeps_up,
+    an_http2_endpoint_gets_a_wide_window,
+    a_post_that_crosses_the_endpoints_close_is_sent_again,
+    a_burst_waits_for_connections_as_long_as_the_endpoint_accepts_them,
+}
 
 /// Runs `test` beside a router whose endpoint, with this protocol, is in a distant namespace.
 fn far(
@@ -23,7 +32,7 @@ fn far(
     let ends = [(&near, [192, 0, 2, 1].into()), (&far, endpoint.ip())];
     let _line = Line::between(ends, Shape::new(1_000_000, round_trip)).unwrap();
     near.run(|| {
-        let mut edge = Edge::with_backend("far-endpoint", 9001).unwrap();
+        let mut edge = edge_for_all("far-endpoint");
         edge.more = "timeouts: {connect: 10s, body_idle: 10s}\n".into();
         let routes = format!(
             "tenant: acme\nupstreams: {{far: {{endpoints: ['{endpoint}'], protocol: {protocol}}}}}\nroutes: [{{host: {HOST}, upstream: far}}]\n"
@@ -34,8 +43,7 @@ fn far(
     });
 }
 
-#[test]
-fn the_receive_buffer_grows_while_the_client_keeps_up() {
+fn the_receive_buffer_grows_while_the_client_keeps_up(version: Version) {
     far(
         Duration::from_millis(100),
         "http1",
@@ -47,8 +55,15 @@ fn the_receive_buffer_grows_while_the_client_keeps_up() {
                 it.until_closed()
             })
             .unwrap();
-            let mut client = send(edge, HOST, "/");
-            client.take(8 << 20).unwrap();
+            let mut response = edge
+                .client(version, HOST)
+                .unwrap()
+                .download(&url("/"))
+                .unwrap();
+            response
+                .body_mut()
+                .read_exact(&mut vec![0; 8 << 20])
+                .unwrap();
             let socket = std::process::Command::new("ss")
                 .args(["-tnm", "dst", &endpoint.to_string()])
                 .output()
@@ -63,8 +78,7 @@ fn the_receive_buffer_grows_while_the_client_keeps_up() {
     );
 }
 
-#[test]
-fn an_http2_endpoint_gets_a_wide_window() {
+fn an_http2_endpoint_gets_a_wide_window(version: Version) {
     far(Duration::from_millis(30), "http2", |edge, far, endpoint| {
         let start = || {
             Http2Backend::start(endpoint, 100, |_, mut respond| async move {
@@ -77,12 +91,12 @@ fn an_http2_endpoint_gets_a_wide_window() {
             })
         };
         let _backend = far.run(start).unwrap();
-        assert!(get(edge, HOST).text().parse::<usize>().unwrap() > 256 << 10);
+        let window = fetch(edge, version, HOST).into_body();
+        assert!(str::from_utf8(&window).unwrap().parse::<usize>().unwrap() > 256 << 10);
     });
 }
 
-#[test]
-fn a_post_that_crosses_the_endpoints_close_is_sent_again() {
+fn a_post_that_crosses_the_endpoints_close_is_sent_again(version: Version) {
     far(Duration::from_secs(2), "http1", |edge, far, endpoint| {
         let backend = Backend::start_in(far, endpoint, |it| {
             it.request()?;
@@ -92,16 +106,14 @@ fn a_post_that_crosses_the_endpoints_close_is_sent_again() {
             Ok(())
         })
         .unwrap();
-        let mut client = send(edge, HOST, "/");
-        client.response("GET").unwrap();
-        let post = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n\r\norder");
-        assert_eq!(client.exchange(post).unwrap().status, 200);
-        assert_eq!(backend.count("\r\n\r\norder"), 1);
+        let mut client = edge.client(version, HOST).unwrap();
+        client.exchange(get("/")).unwrap();
+        assert_eq!(client.exchange(post("/")).unwrap().status(), 200);
+        assert_eq!(backend.count("\r\n\r\nhello"), 1);
     });
 }
 
-#[test]
-fn a_burst_waits_for_connections_as_long_as_the_endpoint_accepts_them() {
+fn a_burst_waits_for_connections_as_long_as_the_endpoint_accepts_them(version: Version) {
     far(Duration::from_secs(2), "http1", |edge, far, endpoint| {
         let response = "HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n";
         let _backend = Backend::start_in(far, endpoint, move |it| {
@@ -110,13 +122,10 @@ fn a_burst_waits_for_connections_as_long_as_the_endpoint_accepts_them() {
         })
         .unwrap();
         // At 32 connections per round trip, the last requests wait for longer than both timeouts.
-        let mut clients = Vec::from_iter((0..224).map(|_| edge.connect(HOST).unwrap()));
-        for client in &mut clients {
-            let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
-            client.send(request).unwrap();
-        }
-        for client in &mut clients {
-            assert_eq!(client.response("GET").unwrap().status, 204);
+        let mut clients = Vec::from_iter((0..224).map(|_| edge.client(version, HOST).unwrap()));
+        let requests = Vec::from_iter(clients.iter_mut().map(|it| it.start(get("/")).unwrap()));
+        for request in requests {
+            assert_eq!(request.response().unwrap().status(), 204);
         }
     });
 }

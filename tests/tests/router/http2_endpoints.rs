@@ -1,25 +1,45 @@
 //! Endpoints that speak HTTP/2: streams that run out, clients that read slowly, connections that end.
 
-use std::future::poll_fn;
-use std::io;
+use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use harness::ca::KeyKind;
-use harness::clients::http1::TlsClient;
-use harness::clients::http2::{self, H2Connection};
+use harness::clients::any::Version;
+use harness::clients::blocking::{Client, Pending, upload, uploader};
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::{Backend, Conversation};
 use harness::servers::http2::Http2Backend;
 use harness::servers::nginx::{Ingress, LARGE, Nginx, pattern};
 use harness::tool::Tool;
-use harness::{folder, wait};
+use harness::wait;
+use http::{Request, StatusCode};
+
+use crate::every_protocol::{
+    edge_for_all, fetch, for_every_protocol, for_multiplexed_protocols, get, post, url,
+};
+
+for_every_protocol! {
+    long_polls_leave_streams_for_others,
+    clients_that_read_slowly_hold_up_nobody,
+    connections_that_end_after_few_requests_lose_none,
+    what_no_endpoint_has_looked_at_is_sent_anew_whatever_its_method,
+    what_an_endpoint_may_have_done_is_not_done_twice,
+    a_body_that_was_not_kept_is_not_sent_in_part,
+    a_client_that_waits_for_100_gets_it,
+    nobody_is_told_to_go_on_when_there_is_no_endpoint,
+}
+
+for_multiplexed_protocols! {
+    max_body_size_limits_each_message_of_a_grpc_call,
+}
 
 /// An edge whose [`HOST`] leads to endpoints of HTTP/2 in plain text.
 fn edge(label: &str, ports: &[u16], more: &str) -> (Edge, Vec<SocketAddr>) {
     let mut edge = Edge::new(label).unwrap();
     edge.more = more.into();
+    edge.http3 = true;
     edge.certificate("acme", &["*.acme.example.org"], KeyKind::Ecdsa)
         .unwrap();
     let endpoints: Vec<SocketAddr> = ports.iter().map(|port| edge.port(*port)).collect();
@@ -32,6 +52,14 @@ fn edge(label: &str, ports: &[u16], more: &str) -> (Edge, Vec<SocketAddr>) {
     (edge, endpoints)
 }
 
+/// Starts a GET beside those that run: on the last connection, or on a new one for HTTP/1.1.
+fn start_beside(clients: &mut Vec<Client>, edge: &Edge, version: Version, path: &str) -> Pending {
+    if clients.is_empty() || version == Version::H1 {
+        clients.push(edge.client(version, HOST).unwrap());
+    }
+    clients.last_mut().unwrap().start(get(path)).unwrap()
+}
+
 fn nginx(edge: &Edge, like: Ingress<'_>) -> Nginx {
     Ingress {
         plain_http2: true,
@@ -41,14 +69,7 @@ fn nginx(edge: &Edge, like: Ingress<'_>) -> Nginx {
     .unwrap()
 }
 
-fn get(path: &str) -> http::Request<()> {
-    http::Request::get(format!("https://{HOST}{path}"))
-        .body(())
-        .unwrap()
-}
-
-#[test]
-fn long_polls_leave_streams_for_others() {
+fn long_polls_leave_streams_for_others(version: Version) {
     let (edge, at) = edge("h2e-polls", &[31380], "timeouts: {upstream_idle: 1s}\n");
     let (polled, answer) = Backend::gated(edge.port(9001)).unwrap();
     let _nginx = nginx(
@@ -60,27 +81,20 @@ fn long_polls_leave_streams_for_others() {
         },
     );
     let router = edge.start().unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        let mut polls = Vec::new();
-        for count in 1..=50 {
-            polls.push(client.start(get("/ws")).await?);
-            if count % 8 == 0 {
-                // Exactly as many as fit on the connections there are.
-                assert_eq!(client.get(HOST, "/hello").await?.status, 200, "{count}");
-            }
+    let (mut clients, mut polls) = (Vec::new(), Vec::new());
+    let mut start = |path| start_beside(&mut clients, &edge, version, path);
+    for count in 1..=50 {
+        polls.push(start("/ws"));
+        if count % 8 == 0 {
+            // Exactly as many as fit on the connections there are.
+            assert_eq!(start("/hello").response().unwrap().status(), 200, "{count}");
         }
-        let mut old = edge.connect(HOST)?;
-        let request = format!("GET /hello HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
-        assert_eq!(old.exchange(request)?.status, 200);
-        drop(answer);
-        for poll in polls {
-            assert_eq!(http2::read(poll).await?.body, b"ok");
-        }
-        Ok(())
-    })
-    .unwrap();
+    }
+    assert_eq!(fetch(&edge, version, HOST).status(), 200);
+    drop(answer);
+    for poll in polls {
+        assert_eq!(poll.response().unwrap().body(), "ok");
+    }
     wait::until_true("connections that nobody needs to be closed", || {
         let open = Tool::new("ss")
             .args(["-Htn", "state", "established", "src", &at[0].to_string()])
@@ -92,38 +106,27 @@ fn long_polls_leave_streams_for_others() {
     drop(router);
 }
 
-#[test]
-fn clients_that_read_slowly_hold_up_nobody() {
+fn clients_that_read_slowly_hold_up_nobody(version: Version) {
     let (edge, at) = edge("h2e-slow", &[31380], "");
     let _nginx = nginx(&edge, Ingress::plain("acme", "a1", at[0]));
     let _router = edge.start().unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut slow = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        let mut unread = Vec::new();
-        for _ in 0..60 {
-            unread.push(slow.start(get("/files/large")).await?.await?);
-        }
-        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        let answer = client.get(HOST, "/files/large").await?;
-        assert!(answer.body == pattern(LARGE));
-        // What was not read was not lost either.
-        let (_, mut body) = unread.swap_remove(30).into_parts();
-        drop(unread);
-        let mut whole = Vec::new();
-        while let Some(data) = body.data().await {
-            let data = data?;
-            body.flow_control().release_capacity(data.len())?;
-            whole.extend_from_slice(&data);
-        }
-        assert!(whole == pattern(LARGE));
-        Ok(())
-    })
-    .unwrap();
+    let mut slow = Vec::new();
+    let download = |_| {
+        start_beside(&mut slow, &edge, version, "/files/large")
+            .head()
+            .unwrap()
+    };
+    let mut unread = Vec::from_iter((0..60).map(download));
+    let mut client = edge.client(version, HOST).unwrap();
+    assert!(*client.exchange(get("/files/large")).unwrap().body() == pattern(LARGE));
+    // What was not read was not lost either.
+    let (mut kept, mut whole) = (unread.swap_remove(30), Vec::new());
+    drop(unread);
+    kept.body_mut().read_to_end(&mut whole).unwrap();
+    assert!(whole == pattern(LARGE));
 }
 
-#[test]
-fn connections_that_end_after_few_requests_lose_none() {
+fn connections_that_end_after_few_requests_lose_none(version: Version) {
     let (edge, at) = edge("h2e-requests", &[31380], "");
     let nginx = nginx(
         &edge,
@@ -133,27 +136,21 @@ fn connections_that_end_after_few_requests_lose_none() {
         },
     );
     let _router = edge.start().unwrap();
-    let body = edge.folder().join("body");
-    folder::write(&body, "a few bytes").unwrap();
-    let body = body.to_string_lossy().into_owned();
-    let mut asked = 0;
-    for options in [
-        &["-m", "10"][..],
-        &["-m", "10", "-d", &body],
-        &["--h1", "-d", &body],
-    ] {
-        let connect = format!("--connect-to={}", edge.https[0]);
-        let url = format!("https://{HOST}/hello");
-        let shown = Tool::new("h2load")
-            .args(["-n", "1000", "-c", "4", &connect])
-            .args(options)
-            .args([&url])
-            .succeed()
-            .unwrap();
-        assert!(shown.contains("status codes: 1000 2xx"), "{shown}");
-        asked += 1000;
-    }
-    assert_eq!(nginx.answered(), asked, "each request once");
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let mut client = edge.client(version, HOST).unwrap();
+                let streams = if version == Version::H1 { 1 } else { 10 };
+                for request in [get, post].repeat(250 / streams) {
+                    let start = |_| client.start(request("/hello")).unwrap();
+                    for pending in Vec::from_iter((0..streams).map(start)) {
+                        assert_eq!(pending.response().unwrap().status(), 200);
+                    }
+                }
+            });
+        }
+    });
+    assert_eq!(nginx.answered(), 2_000, "each request once");
 }
 
 const DATA: u8 = 0;
@@ -266,44 +263,23 @@ impl Bodies {
     }
 }
 
-/// Sends a body in pieces by HTTP/2, each once the one before has left; gives the answer's status.
-async fn post(client: &mut H2Connection, pieces: &[&[u8]]) -> anyhow::Result<u16> {
-    let request = http::Request::post(format!("https://{HOST}/")).body(())?;
-    let mut ready = client.requests.clone().ready().await?;
-    let (answer, mut stream) = ready.send_request(request, false)?;
-    for (number, piece) in pieces.iter().enumerate() {
-        let mut left = Bytes::copy_from_slice(piece);
-        while !left.is_empty() {
-            stream.reserve_capacity(left.len());
-            let Some(room) = poll_fn(|cx| stream.poll_capacity(cx)).await else {
-                break;
-            };
-            let piece = left.split_to(room?.min(left.len()));
-            let last = left.is_empty() && number + 1 == pieces.len();
-            if stream.send_data(piece, last).is_err() {
-                break;
-            }
-        }
-    }
-    Ok(http2::read(answer).await?.status)
+/// POSTs a body of unknown length, and returns the status.
+fn post_pieces(client: &mut Client, pieces: &[&[u8]]) -> StatusCode {
+    let pieces = Vec::from_iter(pieces.iter().map(|it| Bytes::copy_from_slice(it)));
+    let request = Request::post(url("/")).body(upload(pieces)).unwrap();
+    client.exchange(request).unwrap().status()
 }
 
-#[test]
-fn what_no_endpoint_has_looked_at_is_sent_anew_whatever_its_method() {
+fn what_no_endpoint_has_looked_at_is_sent_anew_whatever_its_method(version: Version) {
     for (label, does) in [("h2e-refused", Does::Refuse), ("h2e-leaves", Does::Leave)] {
         // Before anything of the body has come, after some of it, and after all.
         for after in [0, 5, 15] {
             let (edge, at) = edge(label, &[9001], "");
             let (_endpoint, bodies) = endpoint(at[0], does, after);
             let _router = edge.start().unwrap();
-            let tls = TlsClient::new(&edge.ca, &["h2"]);
-            http2::run(async {
-                let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-                let status = post(&mut client, &[b"one, ", b"two, ", b"three"]).await?;
-                assert_eq!(status, 200, "{label} after {after}");
-                Ok(())
-            })
-            .unwrap();
+            let mut client = edge.client(version, HOST).unwrap();
+            let status = post_pieces(&mut client, &[b"one, ", b"two, ", b"three"]);
+            assert_eq!(status, 200, "{label} after {after}");
             let came = bodies.take();
             assert_eq!(
                 came.last().unwrap(),
@@ -315,91 +291,72 @@ fn what_no_endpoint_has_looked_at_is_sent_anew_whatever_its_method() {
     }
 }
 
-#[test]
-fn what_an_endpoint_may_have_done_is_not_done_twice() {
+fn what_an_endpoint_may_have_done_is_not_done_twice(version: Version) {
     let (edge, at) = edge("h2e-done", &[9001], "");
     let (_endpoint, bodies) = endpoint(at[0], Does::Break, 5);
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    let request = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n\r\nhello");
-    assert_eq!(client.exchange(request).unwrap().status, 502);
+    let mut client = edge.client(version, HOST).unwrap();
+    assert_eq!(client.exchange(post("/")).unwrap().status(), 502);
     assert_eq!(bodies.take(), [b"hello"]);
 }
 
-#[test]
-fn a_body_that_was_not_kept_is_not_sent_in_part() {
+fn a_body_that_was_not_kept_is_not_sent_in_part(version: Version) {
     let (edge, at) = edge("h2e-long", &[9001], "");
     let (_endpoint, bodies) = endpoint(at[0], Does::Leave, 100_000);
     let _router = edge.start().unwrap();
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        assert_eq!(post(&mut client, &[&pattern(100_000)]).await?, 502);
-        assert_eq!(post(&mut client, &[b"short"]).await?, 200);
-        Ok(())
-    })
-    .unwrap();
+    let client = || edge.client(version, HOST).unwrap();
+    assert_eq!(post_pieces(&mut client(), &[&pattern(100_000)]), 502);
+    assert_eq!(post_pieces(&mut client(), &[b"short"]), 200);
     assert_eq!(bodies.take().last().unwrap(), b"short");
 }
 
-#[test]
-fn a_client_that_waits_for_100_gets_it() {
+fn a_client_that_waits_for_100_gets_it(version: Version) {
     let (edge, at) = edge("h2e-expect", &[31380], "");
     let nginx = nginx(&edge, Ingress::plain("acme", "a1", at[0]));
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    for (name, framing, body) in [
-        ("length", "Content-Length: 5", "hello"),
+    let mut client = edge.client(version, HOST).unwrap();
+    for (name, headers, status) in [
         (
-            "chunked",
-            "Transfer-Encoding: chunked",
-            "5\r\nhello\r\n0\r\n\r\n",
+            "length",
+            &[("expect", "100-continue"), ("content-length", "5")][..],
+            201,
         ),
+        ("streamed", &[("expect", "100-continue")], 201),
+        ("length", &[("content-length", "5")], 204),
     ] {
-        let head = format!("PUT /upload/{name} HTTP/1.1\r\nHost: {HOST}\r\n{framing}\r\n");
-        let head = format!("{head}Expect: 100-continue\r\n\r\n");
-        assert_eq!(client.exchange(head).unwrap().status, 100, "{name}");
-        client.send(body).unwrap();
-        assert_eq!(client.response("PUT").unwrap().status, 201, "{name}");
+        let (writer, content) = uploader();
+        let mut request = Request::put(url(&format!("/upload/{name}")));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let pending = client.start(request.body(content).unwrap()).unwrap();
+        if headers[0].0 == "expect" {
+            assert_eq!(pending.interim().unwrap().status(), 100, "{name}");
+        }
+        writer.finish("hello");
+        pending
+            .interim()
+            .expect_err("an interim response that nobody asked for");
+        assert_eq!(pending.response().unwrap().status(), status, "{name}");
         assert_eq!(nginx.uploaded(name).unwrap(), b"hello");
     }
-    // Not asked for, not given; and the connection goes on.
-    let plain = format!("PUT /upload/length HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 2\r\n\r\n");
-    client.send(plain).unwrap();
-    client.send("ok").unwrap();
-    assert_eq!(client.response("PUT").unwrap().status, 204);
-
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        let request = http::Request::put(format!("https://{HOST}/upload/h2"))
-            .header("expect", "100-continue")
-            .body(())?;
-        let mut ready = client.requests.clone().ready().await?;
-        let (mut answer, mut stream) = ready.send_request(request, false)?;
-        let interim = poll_fn(|cx| answer.poll_informational(cx)).await;
-        assert_eq!(interim.expect("an interim answer")?.status(), 100);
-        stream.send_data(Bytes::from_static(b"hello"), true)?;
-        assert_eq!(http2::read(answer).await?.status, 201);
-        Ok(())
-    })
-    .unwrap();
-    assert_eq!(nginx.uploaded("h2").unwrap(), b"hello");
 }
 
-#[test]
-fn nobody_is_told_to_go_on_when_there_is_no_endpoint() {
+fn nobody_is_told_to_go_on_when_there_is_no_endpoint(version: Version) {
     let (edge, _) = edge("h2e-nobody", &[9001], "");
     let _router = edge.start().unwrap();
-    let mut client = edge.connect(HOST).unwrap();
-    let head = format!("PUT / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n");
-    let answer = client.exchange(format!("{head}Expect: 100-continue\r\n\r\n"));
-    assert_eq!(answer.unwrap().status, 503);
+    let mut client = edge.client(version, HOST).unwrap();
+    let (_writer, content) = uploader();
+    let request = Request::put(url("/"))
+        .header("content-length", 5)
+        .header("expect", "100-continue");
+    let pending = client.start(request.body(content).unwrap()).unwrap();
+    pending.interim().unwrap_err();
+    assert_eq!(pending.response().unwrap().status(), 503);
 }
 
-#[test]
-fn max_body_size_limits_each_message_of_a_grpc_call() {
-    let edge = Edge::with_backend("grpc-limit", 9001).unwrap();
+fn max_body_size_limits_each_message_of_a_grpc_call(version: Version) {
+    let edge = edge_for_all("grpc-limit");
     let routes = format!(
         "tenant: acme\nupstreams: {{api: {{endpoints: ['{}'], protocol: http2}}}}\nroutes: [{{host: {HOST}, upstream: api, max_body_size: 1KiB}}]\n",
         edge.port(9001)
@@ -413,22 +370,15 @@ fn max_body_size_limits_each_message_of_a_grpc_call() {
         })
         .unwrap();
     let _router = edge.start().unwrap();
-    http2::run(async {
-        let tls = TlsClient::new(&edge.ca, &["h2"]);
-        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        for (kind, length, status) in [
-            ("application/grpc", 1024_u32, 200),
-            ("application/grpc", 1025, 413),
-            ("text/plain", 500, 413),
-        ] {
-            let request =
-                http::Request::post(format!("https://{HOST}/")).header("content-type", kind);
-            let (response, mut body) = client.requests.send_request(request.body(())?, false)?;
-            let message = [&[0][..], &length.to_be_bytes(), &vec![0; length as usize]].concat();
-            body.send_data(message.repeat(10).into(), true)?;
-            assert_eq!(response.await?.status(), status, "{kind} {length}");
-        }
-        Ok(())
-    })
-    .unwrap();
+    for (kind, length, status) in [
+        ("application/grpc", 1024_u32, 200),
+        ("application/grpc", 1025, 413),
+        ("text/plain", 500, 413),
+    ] {
+        let message = [&[0][..], &length.to_be_bytes(), &vec![0; length as usize]].concat();
+        let request = Request::post(url("/")).header("content-type", kind);
+        let request = request.body(upload([message.repeat(10).into()])).unwrap();
+        let response = edge.client(version, HOST).unwrap().exchange(request);
+        assert_eq!(response.unwrap().status(), status, "{kind} {length}");
+    }
 }

@@ -2,10 +2,15 @@
 
 use std::io;
 
+use harness::clients::any::Version;
 use harness::servers::backend::{Backend, Conversation};
 
+use crate::every_protocol::{fetch, for_every_protocol};
 use crate::framing::{HTTP2, both_protocols};
-use crate::tenant_limits::get;
+
+for_every_protocol! {
+    a_silent_call_outlives_the_grpc_ping_policy_and_a_frozen_endpoint_is_noticed,
+}
 
 // Frame types of RFC 9113, section 6.
 const SETTINGS: u8 = 4;
@@ -37,14 +42,13 @@ fn silent_call(conversation: &mut Conversation, acknowledged: usize) -> io::Resu
     conversation.until_closed()
 }
 
-#[test]
-fn a_silent_call_outlives_the_grpc_ping_policy_and_a_frozen_endpoint_is_noticed() {
+fn a_silent_call_outlives_the_grpc_ping_policy_and_a_frozen_endpoint_is_noticed(version: Version) {
     for (acknowledged, status) in [(5, 200), (1, 502)] {
         let mut edge = both_protocols("keepalive");
         edge.more = "timeouts: {upstream_idle: 1s, connect: 2s}\n".into();
         let _endpoint =
             Backend::start(edge.port(9002), move |it| silent_call(it, acknowledged)).unwrap();
         let _router = edge.start().unwrap();
-        assert_eq!(get(&edge, HTTP2).status, status);
+        assert_eq!(fetch(&edge, version, HTTP2).status(), status);
     }
 }

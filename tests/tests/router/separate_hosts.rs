@@ -5,7 +5,9 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use harness::ca::KeyKind;
-use harness::clients::http1::{Connection, TlsClient};
+use harness::clients::any::{Version, body};
+use harness::clients::blocking::{Client, Pending};
+use harness::clients::http1::Connection;
 use harness::clients::load::Load;
 use harness::edge::router::Router;
 use harness::edge::{Edge, HOST, Upstream, route_file};
@@ -15,6 +17,17 @@ use harness::process::Process;
 use harness::servers::backend::{Backend, OK};
 use harness::servers::nginx::{HTTP_PORT, Ingress};
 use harness::wait;
+use http::Request;
+
+use crate::every_protocol::{for_every_protocol, get, url};
+
+for_every_protocol! {
+    the_clients_own_address_is_passed_on_over_ipv4_and_ipv6,
+    no_get_fails_when_a_worker_falls_silent,
+    a_living_host_may_take_as_long_as_it_likes,
+    a_living_host_may_let_an_upload_wait,
+    a_long_poll_is_asked_again_elsewhere_when_its_host_dies,
+}
 
 /// The settings of an edge whose router listens on a host's addresses.
 fn edge_on(host: &Host, label: &str) -> Edge {
@@ -23,6 +36,7 @@ fn edge_on(host: &Host, label: &str) -> Edge {
         .unwrap();
     edge.http = vec![(host.v4, 80).into(), (host.v6, 80).into()];
     edge.https = vec![(host.v4, 443).into(), (host.v6, 443).into()];
+    edge.http3 = true;
     edge.admin = SocketAddr::from(([127, 0, 0, 1], 9900));
     edge
 }
@@ -40,16 +54,13 @@ fn start(edge: &Edge, host: &Host) -> Router {
     .unwrap()
 }
 
-fn connect(edge: &Edge, client: &Host, address: IpAddr) -> Connection {
-    let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
-    client
-        .namespace
-        .run(|| tls.connect((address, 443).into(), HOST))
-        .unwrap()
+fn connect(edge: &Edge, version: Version, client: &Host, address: IpAddr) -> Client {
+    let tls = version.tls(&edge.ca);
+    let open = || Client::open(&tls, (address, 443).into(), HOST);
+    client.namespace.run(open).unwrap()
 }
 
-#[test]
-fn the_clients_own_address_is_passed_on_over_ipv4_and_ipv6() {
+fn the_clients_own_address_is_passed_on_over_ipv4_and_ipv6(version: Version) {
     let mut network = Network::new().unwrap();
     let (router_host, client, worker) = (
         network.host("edge").unwrap(),
@@ -83,10 +94,10 @@ fn the_clients_own_address_is_passed_on_over_ipv4_and_ipv6() {
                 format!("for=\"[{}]\"", client.v6),
             ),
         ] {
-            let answer = connect(&edge, &client, address)
-                .exchange(format!("GET /{own} HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
+            let answer = connect(&edge, version, &client, address)
+                .exchange(get(&format!("/{own}")))
                 .unwrap();
-            assert_eq!(answer.text(), "ok", "{address} to {upstream}");
+            assert_eq!(answer.body(), "ok", "{address} to {upstream}");
             let recorded = backend.text();
             let request = recorded.split(&format!("GET /{own} ")).nth(1).unwrap();
             assert!(
@@ -111,8 +122,7 @@ fn the_clients_own_address_is_passed_on_over_ipv4_and_ipv6() {
     }
 }
 
-#[test]
-fn no_get_fails_when_a_worker_falls_silent() {
+fn no_get_fails_when_a_worker_falls_silent(version: Version) {
     let mut network = Network::new().unwrap();
     let router_host = network.host("edge").unwrap();
     let client = network.host("client").unwrap();
@@ -143,7 +153,7 @@ fn no_get_fails_when_a_worker_falls_silent() {
     // One is silent from the start: connecting to it is never refused, it takes forever.
     network.unplug(&workers[0]).unwrap();
     let _router = start(&edge, &router_host);
-    let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
+    let tls = version.tls(&edge.ca);
     let load = Load::start(
         4,
         &tls,
@@ -164,13 +174,13 @@ struct Held {
     network: Network,
     workers: Vec<Host>,
     backends: Vec<(Backend, Sender<()>)>,
-    client: Connection,
+    client: Client,
     _router: Router,
     _edge: Edge,
 }
 
 impl Held {
-    fn new(label: &str) -> Self {
+    fn new(version: Version, label: &str) -> Self {
         let mut network = Network::new().unwrap();
         let router_host = network.host("edge").unwrap();
         let client = network.host("client").unwrap();
@@ -193,7 +203,7 @@ impl Held {
         .unwrap();
         let router = start(&edge, &router_host);
         Self {
-            client: connect(&edge, &client, router_host.v4),
+            client: connect(&edge, version, &client, router_host.v4),
             network,
             workers,
             backends,
@@ -202,13 +212,15 @@ impl Held {
         }
     }
 
-    /// Sends a request; which worker has got it.
-    fn ask(&mut self, request: &[u8], seen: &str) -> usize {
-        self.client.send(request).unwrap();
-        wait::until("a worker to get the request", wait::PATIENCE, || {
-            self.backends.iter().position(|it| it.0.count(seen) > 0)
-        })
-        .unwrap()
+    /// Starts a GET for `/long`, and returns which worker has got it.
+    fn ask(&mut self) -> (usize, Pending) {
+        let pending = self.client.start(get("/long")).unwrap();
+        let worker = wait::until("a worker to get the request", wait::PATIENCE, || {
+            self.backends
+                .iter()
+                .position(|it| it.0.count("GET /long ") > 0)
+        });
+        (worker.unwrap(), pending)
     }
 
     /// How many connections the workers have had.
@@ -220,19 +232,16 @@ impl Held {
 /// Several times what a host may take to acknowledge a request at that edge.
 const LONG: Duration = Duration::from_secs(4);
 
-#[test]
-fn a_living_host_may_take_as_long_as_it_likes() {
-    let mut held = Held::new("ns-long");
-    let get = format!("GET /long HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
-    let worker = held.ask(get.as_bytes(), "GET /long ");
+fn a_living_host_may_take_as_long_as_it_likes(version: Version) {
+    let mut held = Held::new(version, "ns-long");
+    let (worker, pending) = held.ask();
     std::thread::sleep(LONG);
     held.backends[worker].1.send(()).unwrap();
-    assert_eq!(held.client.response("GET").unwrap().text(), "ok");
+    assert_eq!(pending.response().unwrap().body(), "ok");
     assert_eq!(held.connections(), 1);
 }
 
-#[test]
-fn a_living_host_may_let_an_upload_wait() {
+fn a_living_host_may_let_an_upload_wait(version: Version) {
     const BODY: usize = 16 << 20;
     let mut network = Network::new().unwrap();
     let router_host = network.host("edge").unwrap();
@@ -261,28 +270,21 @@ fn a_living_host_may_let_an_upload_wait() {
     )
     .unwrap();
     let _router = start(&edge, &router_host);
-    let mut client = connect(&edge, &client, router_host.v4);
-    client
-        .send(format!(
-            "PUT / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {BODY}\r\n\r\n"
-        ))
-        .unwrap();
-    client.send(vec![b'x'; BODY]).unwrap();
-    assert_eq!(client.response("PUT").unwrap().text(), "ok");
+    let mut client = connect(&edge, version, &client, router_host.v4);
+    let request = Request::put(url("/")).body(body(vec![b'x'; BODY])).unwrap();
+    assert_eq!(client.exchange(request).unwrap().body(), "ok");
     assert_eq!(backend.connections(), 1);
 }
 
-#[test]
-fn a_long_poll_is_asked_again_elsewhere_when_its_host_dies() {
-    let mut held = Held::new("ns-long-dies");
-    let get = format!("GET /long HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
-    let worker = held.ask(get.as_bytes(), "GET /long ");
+fn a_long_poll_is_asked_again_elsewhere_when_its_host_dies(version: Version) {
+    let mut held = Held::new(version, "ns-long-dies");
+    let (worker, pending) = held.ask();
     let other = 1 - worker;
     // It has been acknowledged, so nothing is retransmitted: only probes can tell.
     held.network.unplug(&held.workers[worker]).unwrap();
     held.backends[other].0.wait_for("GET /long ").unwrap();
     held.backends[other].1.send(()).unwrap();
-    assert_eq!(held.client.response("GET").unwrap().text(), "ok");
+    assert_eq!(pending.response().unwrap().body(), "ok");
 }
 
 #[test]

@@ -6,14 +6,29 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use harness::clients::http1::Response;
-use harness::edge::{Edge, HOST, Upstream, route_file};
+use bytes::Bytes;
+use harness::clients::any::{Version, body};
+use harness::edge::{HOST, Upstream, route_file};
 use harness::tool::Tool;
+use http::Request;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersion};
+
+use crate::every_protocol::{
+    edge_for_all, for_every_protocol, for_multiplexed_protocols, get, url,
+};
+
+for_every_protocol! {
+    a_version_1_certificate_works_unverified_or_pinned_and_must_own_its_key,
+    without_close_notify_the_framing_decides_whether_a_response_is_complete,
+}
+
+for_multiplexed_protocols! {
+    grpc_uses_http2_where_an_endpoint_offers_it_and_ejects_no_other,
+}
 
 const UNVERIFIED: &str = "verify: insecure-accept-any-certificate";
 
@@ -47,13 +62,14 @@ fn version_1(directory: &Path, name: &str) {
 /// One request through the router to an endpoint that signs with `key`, sends `response` and closes
 /// its socket without close_notify.
 #[expect(clippy::disallowed_methods, reason = "openssl writes the files")]
-fn fetch(
+fn through_tls(
+    client: Version,
     trust: &str,
     version: &'static SupportedProtocolVersion,
     key: &str,
     response: &'static str,
-) -> anyhow::Result<Response> {
-    let edge = Edge::with_backend("tls-endpoint", 9001).unwrap();
+) -> anyhow::Result<http::Response<Bytes>> {
+    let edge = edge_for_all("tls-endpoint");
     version_1(edge.folder(), "back");
     version_1(edge.folder(), "other");
     let upstream = Upstream {
@@ -88,44 +104,42 @@ fn fetch(
         stream.flush()
     });
     let _router = edge.start().unwrap();
-    crate::tenant_limits::send(&edge, HOST, "/").response("GET")
+    edge.client(client, HOST)?.exchange(get("/"))
 }
 
-#[test]
-fn a_version_1_certificate_works_unverified_or_pinned_and_must_own_its_key() {
+fn a_version_1_certificate_works_unverified_or_pinned_and_must_own_its_key(version: Version) {
     let ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
-    for version in [&TLS12, &TLS13] {
+    for tls in [&TLS12, &TLS13] {
         for trust in [UNVERIFIED, "ca: ../back.crt"] {
             for (key, status) in [("back.key", 200), ("other.key", 503)] {
-                let response = fetch(trust, version, key, ok).unwrap();
-                assert_eq!(response.status, status, "{version:?}, {trust}, {key}");
+                let response = through_tls(version, trust, tls, key, ok).unwrap();
+                assert_eq!(response.status(), status, "{tls:?}, {trust}, {key}");
             }
         }
     }
 }
 
-#[test]
-fn without_close_notify_the_framing_decides_whether_a_response_is_complete() {
-    let until_close = fetch(
+fn without_close_notify_the_framing_decides_whether_a_response_is_complete(version: Version) {
+    let until_close = through_tls(
+        version,
         UNVERIFIED,
         &TLS13,
         "back.key",
         "HTTP/1.1 200 OK\r\n\r\nall of it",
     );
-    assert_eq!(until_close.unwrap().body, b"all of it");
+    assert_eq!(until_close.unwrap().body(), "all of it");
     for cut in [
         "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nall",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nall\r\n",
     ] {
-        let response = fetch(UNVERIFIED, &TLS13, "back.key", cut);
-        assert!(!response.is_ok_and(|it| it.status == 200), "{cut:?}");
+        let response = through_tls(version, UNVERIFIED, &TLS13, "back.key", cut);
+        assert!(!response.is_ok_and(|it| it.status() == 200), "{cut:?}");
     }
 }
 
-#[test]
-fn grpc_uses_http2_where_an_endpoint_offers_it_and_ejects_no_other() {
+fn grpc_uses_http2_where_an_endpoint_offers_it_and_ejects_no_other(version: Version) {
     for (listen, expected) in [("http2", "HTTP/2.0"), ("", "HTTP/1.1")] {
-        let edge = Edge::with_backend("grpc", 9001).unwrap();
+        let edge = edge_for_all("grpc");
         let (home, address) = (edge.folder(), edge.port(9001));
         version_1(home, "back");
         let upstream = Upstream {
@@ -152,13 +166,11 @@ fn grpc_uses_http2_where_an_endpoint_offers_it_and_ejects_no_other() {
             ("grpc+proto", expected),
             ("grpc-web", "HTTP/1.1"),
         ] {
-            let curl = Tool::new("curl").args(edge.curl(HOST).unwrap()).args([
-                "-XPOST",
-                "-H",
-                &format!("content-type: application/{kind}"),
-                &format!("https://{HOST}/"),
-            ]);
-            assert_eq!(curl.succeed().unwrap(), expected, "{kind}");
+            let request =
+                Request::post(url("/")).header("content-type", format!("application/{kind}"));
+            let mut client = edge.client(version, HOST).unwrap();
+            let response = client.exchange(request.body(body("")).unwrap()).unwrap();
+            assert_eq!(response.body(), expected, "{kind}");
         }
         assert_eq!(
             router
