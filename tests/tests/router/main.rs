@@ -27,6 +27,7 @@ mod load_balancer;
 mod log_file;
 mod metrics;
 mod mixes;
+mod multiplexing;
 mod no_ipv6;
 mod passthrough;
 mod pooling;

@@ -1,21 +1,36 @@
 //! Ordinary clients on slow lines lose nothing to the limits and timeouts that stop abuse.
 
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
+use harness::clients::any::{Client, Version, collect};
 use harness::clients::http1::TlsClient;
 use harness::clients::http2::{self, H2Connection};
+use harness::clients::http3::{H3Connection, Quic};
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::Backend;
 use harness::wait;
-use http::Request;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio::task::JoinSet;
 
-use crate::tenant_limits::send;
+use crate::every_protocol::{
+    edge_for_all, for_every_protocol, for_multiplexed_protocols, get, url,
+};
+
+for_every_protocol! {
+    a_stream_counts_its_bytes_while_it_runs_and_its_latency_until_the_head,
+}
+
+for_multiplexed_protocols! {
+    a_page_loads_when_memory_or_descriptors_are_short_and_the_router_says_why_it_is_slow,
+    a_draining_router_delivers_the_last_byte_to_a_client_that_still_sends_frames,
+    streams_that_wait_for_their_turn_do_not_time_out,
+    a_stream_that_is_not_read_times_out_beside_busy_ones_and_is_logged,
+}
 
 /// Wide enough that the line holds the data back, as with a browser.
 const WIDE: u32 = 15 << 20;
@@ -24,7 +39,7 @@ const NARROW: u32 = 65_535;
 
 /// A tenant whose responses all have this size, and an idle neighbour.
 fn gallery(bytes: usize, settings: &str) -> (Edge, Backend) {
-    let mut edge = Edge::with_backend("gallery", 9001).unwrap();
+    let mut edge = edge_for_all("gallery");
     edge.more = format!("{settings}\n");
     let upstreams = [Upstream::plain("idle", &[edge.port(9002)])];
     let neighbour = route_file("globex", &upstreams, &[("globex.example.org", "idle")]);
@@ -58,36 +73,96 @@ async fn slow_line(router: SocketAddr, bytes_per_second: usize) -> Result<Socket
     Ok(address)
 }
 
-/// A visitor for each connection window loads all images at once. Returns the bytes that arrived.
-fn visit(edge: &Edge, windows: &[u32], images: usize, bytes_per_second: usize) -> usize {
-    let tls = TlsClient::new(&edge.ca, &["h2"]);
-    http2::run(async {
-        let mut loading = JoinSet::new();
-        for window in windows {
-            let mut settings = h2::client::Builder::new();
-            settings
-                .initial_window_size(WIDE)
-                .initial_connection_window_size(*window);
-            let line = slow_line(edge.https[0], bytes_per_second).await?;
-            let mut client = H2Connection::open_as(&settings, &tls, line, HOST).await?;
-            for _ in 0..images {
-                loading.spawn(http2::read(client.start(get("/")).await?));
+/// As [`slow_line`], for UDP. What does not fit into the line's queue is lost.
+async fn slow_udp_line(router: SocketAddr, bytes_per_second: usize) -> Result<SocketAddr> {
+    let near = UdpSocket::bind((router.ip(), 0)).await?;
+    let far = UdpSocket::bind((router.ip(), 0)).await?;
+    let address = near.local_addr()?;
+    SockRef::from(&far).set_recv_buffer_size(32 << 10)?;
+    far.connect(router).await?;
+    tokio::spawn(async move {
+        let (mut up, mut down) = ([0; 2048], [0; 2048]);
+        near.connect(near.peek_sender().await?).await?;
+        let to_router = async {
+            while let Ok(length) = near.recv(&mut up).await {
+                let _ = far.send(&up[..length]).await;
             }
+        };
+        let to_client = async {
+            let mut sent = 0;
+            while let Ok(length) = far.recv(&mut down).await {
+                let _ = near.send(&down[..length]).await;
+                sent += length;
+                if sent >= bytes_per_second / 50 {
+                    sent -= bytes_per_second / 50;
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            }
+        };
+        tokio::join!(to_router, to_client);
+        anyhow::Ok(())
+    });
+    Ok(address)
+}
+
+/// Connects over a slow line. The connection's window applies only to HTTP/2.
+async fn connect(
+    edge: &Edge,
+    version: Version,
+    [stream_window, connection_window]: [u32; 2],
+    bytes_per_second: usize,
+) -> Result<Client> {
+    let tls = version.tls(&edge.ca);
+    if version == Version::H3 {
+        let line = slow_udp_line(edge.https[0], bytes_per_second).await?;
+        let quic = Quic::connect(&tls, line, HOST, stream_window).await?;
+        return Ok(Client::H3(H3Connection::new(quic).await?));
+    }
+    let mut settings = h2::client::Builder::new();
+    settings
+        .initial_window_size(stream_window)
+        .initial_connection_window_size(connection_window);
+    let line = slow_line(edge.https[0], bytes_per_second).await?;
+    Ok(Client::H2(
+        H2Connection::open_as(&settings, &tls, line, HOST).await?,
+    ))
+}
+
+/// Starts a GET, and returns a future for the length of its body.
+async fn load(client: &mut Client) -> Result<impl Future<Output = Result<usize>> + use<>> {
+    let response = client.start(get("/")).await?;
+    Ok(async { Ok(collect(response.await?).await?.body().len()) })
+}
+
+/// A visitor for each connection window loads all images at once. Returns the bytes that arrived.
+fn visit(
+    edge: &Edge,
+    version: Version,
+    windows: &[u32],
+    images: usize,
+    bytes_per_second: usize,
+) -> usize {
+    http2::run(async {
+        let (mut clients, mut loading) = (Vec::new(), JoinSet::new());
+        for window in windows {
+            let mut client = connect(edge, version, [WIDE, *window], bytes_per_second).await?;
+            for _ in 0..images {
+                loading.spawn(load(&mut client).await?);
+            }
+            clients.push(client);
         }
         let images = loading.join_all().await;
-        images.into_iter().map(|it| Ok(it?.body.len())).sum()
+        for client in clients {
+            client.close().await;
+        }
+        images.into_iter().sum()
     })
     .unwrap()
 }
 
-fn get(path: &str) -> Request<()> {
-    Request::get(format!("https://{HOST}{path}"))
-        .body(())
-        .unwrap()
-}
-
-#[test]
-fn a_page_loads_when_memory_or_descriptors_are_short_and_the_router_says_why_it_is_slow() {
+fn a_page_loads_when_memory_or_descriptors_are_short_and_the_router_says_why_it_is_slow(
+    version: Version,
+) {
     for (settings, files, limit) in [
         (
             "limits: {buffer_memory: 8MiB}",
@@ -99,7 +174,7 @@ fn a_page_loads_when_memory_or_descriptors_are_short_and_the_router_says_why_it_
         let (edge, _backend) = gallery(150_000, settings);
         let router = edge.start_under(&["prlimit", files]).unwrap();
         assert_eq!(
-            visit(&edge, &[WIDE; 3], 40, 1_000_000),
+            visit(&edge, version, &[WIDE; 3], 40, 1_000_000),
             120 * 150_000,
             "{limit}"
         );
@@ -111,54 +186,46 @@ fn a_page_loads_when_memory_or_descriptors_are_short_and_the_router_says_why_it_
     }
 }
 
-#[test]
-fn a_draining_router_delivers_the_last_byte_to_a_client_that_still_sends_frames() {
+fn a_draining_router_delivers_the_last_byte_to_a_client_that_still_sends_frames(version: Version) {
     for bytes in [60_000, 400_000] {
-        let (edge, _backend) = gallery(bytes, "");
+        let (edge, backend) = gallery(bytes, "");
         let mut router = edge.start().unwrap();
-        let tls = TlsClient::new(&edge.ca, &["h2"]);
         let received = http2::run(async {
             // The client sends a WINDOW_UPDATE for each third of its window that it has read.
             let window = bytes as u32 / 2;
-            let mut settings = h2::client::Builder::new();
-            settings
-                .initial_window_size(window)
-                .initial_connection_window_size(WIDE);
-            let line = slow_line(edge.https[0], bytes / 6).await?;
-            let mut client = H2Connection::open_as(&settings, &tls, line, HOST).await?;
-            let response = tokio::spawn(http2::read(client.start(get("/")).await?));
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            let mut client = connect(&edge, version, [window, WIDE], bytes / 6).await?;
+            let response = tokio::spawn(load(&mut client).await?);
+            while backend.count("GET /") == 0 {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
             router.terminate();
-            Ok(response.await??.body.len())
+            response.await?
         });
         assert_eq!(received.unwrap(), bytes);
     }
 }
 
-#[test]
-fn streams_that_wait_for_their_turn_do_not_time_out() {
+fn streams_that_wait_for_their_turn_do_not_time_out(version: Version) {
     let (edge, _backend) = gallery(20_000, "timeouts: {client_idle: 5s, body_idle: 5s}");
     let router = edge.start().unwrap();
-    assert_eq!(visit(&edge, &[WIDE, NARROW], 100, 125_000), 200 * 20_000);
+    assert_eq!(
+        visit(&edge, version, &[WIDE, NARROW], 100, 125_000),
+        200 * 20_000
+    );
     assert_eq!(router.metric("router_tenant_slowed_total{").unwrap(), 0);
 }
 
-#[test]
-fn a_stream_that_is_not_read_times_out_beside_busy_ones_and_is_logged() {
+fn a_stream_that_is_not_read_times_out_beside_busy_ones_and_is_logged(version: Version) {
     let (edge, _backend) = gallery(70_000, "timeouts: {body_idle: 5s}");
     let router = edge.start().unwrap();
     http2::run(async {
-        let (tls, mut settings) = (
-            TlsClient::new(&edge.ca, &["h2"]),
-            h2::client::Builder::new(),
-        );
-        settings.initial_connection_window_size(WIDE);
-        let mut client = H2Connection::open_as(&settings, &tls, edge.https[0], HOST).await?;
+        let mut client = connect(&edge, version, [NARROW, WIDE], 5_000_000).await?;
         let _unread = client.start(get("/unread")).await?.await?;
         while !router.log().contains("/unread") {
-            assert_eq!(client.get(HOST, "/").await?.body.len(), 70_000);
+            assert_eq!(load(&mut client).await?.await?, 70_000);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+        client.close().await;
         Ok(())
     })
     .unwrap();
@@ -204,9 +271,8 @@ fn cancellations_that_arrive_together_are_tolerated_and_a_flood_is_not() {
     router.wait_for_log(&["http2-cancellation-flood"]).unwrap();
 }
 
-#[test]
-fn a_stream_counts_its_bytes_while_it_runs_and_its_latency_until_the_head() {
-    let edge = Edge::with_backend("running", 9001).unwrap();
+fn a_stream_counts_its_bytes_while_it_runs_and_its_latency_until_the_head(version: Version) {
+    let edge = edge_for_all("running");
     let _backend = Backend::start(edge.port(9001), |it| {
         it.request()?;
         it.send("HTTP/1.1 200 OK\r\n\r\n12345")?;
@@ -215,8 +281,12 @@ fn a_stream_counts_its_bytes_while_it_runs_and_its_latency_until_the_head() {
     .unwrap();
     let router = edge.start().unwrap();
     let started = std::time::Instant::now();
-    let mut client = send(&edge, HOST, "/");
-    client.take_through(b"12345").unwrap();
+    let mut client = edge
+        .client(version, HOST)
+        .unwrap()
+        .download(&url("/"))
+        .unwrap();
+    client.body_mut().read_exact(&mut [0; 5]).unwrap();
     let until_head = started.elapsed();
     router
         .wait_for_metric("router_tenant_bytes_total{", 5)
