@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use harness::clients::http1::{Connection, TlsClient};
-use harness::clients::http2::{self, H2Connection};
+use harness::clients::any::Version;
+use harness::clients::http1::Connection;
 use harness::clients::load::Load;
 use harness::clients::websocket;
 use harness::edge::router::tool;
@@ -16,6 +16,13 @@ use harness::servers::backend::{Backend, OK};
 use harness::tool::Tool;
 use harness::{folder, wait};
 use nix::sys::signal::Signal;
+
+use crate::every_protocol::{edge_for_all, for_every_protocol};
+
+for_every_protocol! {
+    twenty_upgrades_under_load_lose_no_request_and_cut_no_websocket,
+    after_a_failed_upgrade_the_old_process_serves_and_says_why,
+}
 
 const SOCKETS: &str = "sockets.acme.example.org";
 
@@ -30,7 +37,7 @@ fn status(connection: anyhow::Result<Connection>, path: &str) -> anyhow::Result<
 
 /// An edge with a backend at [`HOST`] and a WebSocket server at [`SOCKETS`].
 fn edge(label: &str) -> (Edge, Backend, websocket::EchoServer) {
-    let edge = Edge::with_backend(label, 9001).unwrap();
+    let edge = edge_for_all(label);
     let backend = Backend::answering(edge.port(9001), OK).unwrap();
     let echo = websocket::EchoServer::start(None, edge.port(9002)).unwrap();
     let upstream = Upstream::plain("echo", &[echo.address()]);
@@ -52,33 +59,8 @@ fn is_accepting(edge: &Edge, pid: u32) -> bool {
     listeners.contains(&format!("pid={pid},"))
 }
 
-fn load(edge: &Edge) -> Load {
-    let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
-    Load::start(2, &tls, edge.https[0], &[HOST], None)
-}
-
-/// Sends requests on one HTTP/2 connection until the router's GOAWAY. Like a browser, it does not count as lost a
-/// request that GOAWAY kept from being sent.
-fn use_http2_connection(edge: &Edge, stop: &AtomicBool) -> anyhow::Result<()> {
-    http2::run(async {
-        let tls = TlsClient::new(&edge.ca, &["h2"]);
-        let connection = H2Connection::open(&tls, edge.https[0], HOST).await?;
-        while !stop.load(Relaxed) {
-            let Ok(mut requests) = connection.requests.clone().ready().await else {
-                break;
-            };
-            let request = http::Request::get(format!("https://{HOST}/")).body(())?;
-            let Ok((response, _)) = requests.send_request(request, true) else {
-                break;
-            };
-            match http2::read(response).await {
-                Ok(response) => anyhow::ensure!(response.status == 200, "{}", response.status),
-                Err(error) if error.downcast_ref().is_some_and(h2::Error::is_go_away) => break,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    })
+fn load(edge: &Edge, version: Version) -> Load {
+    Load::start(2, &version.tls(&edge.ca), edge.https[0], &[HOST], None)
 }
 
 /// Stops the clients also when the test panics.
@@ -90,22 +72,20 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-#[test]
-fn twenty_upgrades_under_load_lose_no_request_and_cut_no_websocket() {
+fn twenty_upgrades_under_load_lose_no_request_and_cut_no_websocket(version: Version) {
     let (mut edge, _backend, _echo) = edge("upgrade-20");
     let readiness = edge.port(9902);
     edge.more = format!("readiness: \"{readiness}\"\ntimeouts: {{drain: 10m}}\n");
     edge.workers = 2;
     let mut router = Upgradable::start(&edge).unwrap();
-    let keep_alive = load(&edge);
+    let keep_alive = load(&edge, version);
     let stop = AtomicBool::new(false);
     let expect = |expected: u16, status: u16| {
         anyhow::ensure!(status == expected, "status {status}");
         Ok(())
     };
-    let clients: [(&str, &(dyn Fn() -> anyhow::Result<()> + Sync)); 5] = [
+    let clients: [(&str, &(dyn Fn() -> anyhow::Result<()> + Sync)); 4] = [
         ("https", &|| expect(200, status(edge.connect(HOST), "/")?)),
-        ("http2", &|| use_http2_connection(&edge, &stop)),
         ("redirect", &|| {
             expect(308, status(Connection::plain(edge.http[0]), "/")?)
         }),
@@ -120,7 +100,7 @@ fn twenty_upgrades_under_load_lose_no_request_and_cut_no_websocket() {
             )
         }),
     ];
-    let rounds = [(); 5].map(|()| AtomicUsize::new(0));
+    let rounds = [(); 4].map(|()| AtomicUsize::new(0));
     let mut websockets = Vec::new();
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
@@ -258,14 +238,13 @@ fn install_script(binary: &Path, script: &str) {
     std::fs::set_permissions(binary, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-#[test]
-fn after_a_failed_upgrade_the_old_process_serves_and_says_why() {
+fn after_a_failed_upgrade_the_old_process_serves_and_says_why(version: Version) {
     let (edge, _backend, _echo) = edge("upgrade-broken");
     // No last good version can be stored.
     folder::write(&edge.folder().join("state"), "").unwrap();
     edge.routes("broken-before", "tenant: [").unwrap();
     let mut router = Upgradable::start(&edge).unwrap();
-    let load = load(&edge);
+    let load = load(&edge, version);
     let fails = |router: &mut Upgradable, reason: &str| {
         let error = router.upgrade().unwrap_err().to_string();
         assert!(

@@ -3,12 +3,19 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use harness::clients::any::Version;
 use harness::clients::http1::Connection;
 use harness::edge::router::Router;
 use harness::edge::{Edge, HOST};
 use harness::hosts::faketime::{self, Clock};
 use harness::servers::backend::{Backend, OK};
 use harness::wait;
+
+use crate::every_protocol::{edge_for_all, fetch, for_every_protocol, get};
+
+for_every_protocol! {
+    a_wrong_clock_shows_in_dates_and_stops_no_request,
+}
 
 const HOUR: i64 = 3600;
 
@@ -25,9 +32,8 @@ fn about(seconds: i64, expected: i64) -> bool {
     (seconds - expected).abs() < 120
 }
 
-#[test]
-fn a_wrong_clock_shows_in_dates_and_stops_no_request() {
-    let edge = Edge::with_backend("clock", 9001).unwrap();
+fn a_wrong_clock_shows_in_dates_and_stops_no_request(version: Version) {
+    let edge = edge_for_all("clock");
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     edge.write_settings().unwrap();
     let clock = Clock::new("router", "+3h", edge.folder()).unwrap();
@@ -38,17 +44,13 @@ fn a_wrong_clock_shows_in_dates_and_stops_no_request() {
     assert!(about(apart(&edge), 3 * HOUR), "{}", apart(&edge));
 
     // Somebody sets it while requests come: on a connection from before, and to new ones.
-    let mut open = edge.connect(HOST).unwrap();
-    let get = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
-    assert_eq!(open.exchange(&get).unwrap().status, 200);
+    let mut open = edge.client(version, HOST).unwrap();
+    assert_eq!(open.exchange(get("/")).unwrap().status(), 200);
     clock.set("-2d").unwrap();
     wait::until("the clock to be set", Duration::from_secs(30), || {
         about(apart(&edge), -48 * HOUR).then_some(())
     })
     .unwrap();
-    assert_eq!(open.exchange(&get).unwrap().status, 200);
-    assert_eq!(
-        edge.connect(HOST).unwrap().exchange(&get).unwrap().status,
-        200
-    );
+    assert_eq!(open.exchange(get("/")).unwrap().status(), 200);
+    assert_eq!(fetch(&edge, version, HOST).status(), 200);
 }

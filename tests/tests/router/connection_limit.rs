@@ -1,5 +1,6 @@
 //! At `limits.connections` idle connections make room, and without any a newcomer is rejected at once.
 
+use harness::clients::any::Version;
 use harness::clients::http1::{Connection, TlsClient};
 use harness::clients::http2::{self, H2Connection};
 use harness::edge::router::Router;
@@ -7,14 +8,19 @@ use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
 use harness::wait;
 
+use crate::every_protocol::{edge_for_all, for_every_protocol, url};
 use crate::tenant_limits::{get, watch};
+
+for_every_protocol! {
+    an_idle_client_makes_room_for_a_newcomer_and_a_busy_one_does_not,
+}
 
 const OPEN: &str = "router_connections_open{";
 const REQUEST: &str = "GET / HTTP/1.1\r\nHost: shop.acme.example.org\r\n\r\n";
 
 /// A router with room for two connections, none of which times out.
 fn start(label: &str) -> (Edge, Backend, Router) {
-    let mut edge = Edge::with_backend(label, 9001).unwrap();
+    let mut edge = edge_for_all(label);
     edge.more = "limits: {connections: 2}\ntimeouts: {client_idle: 1h, handshake: 1h, client_keepalive: 1s}\n".into();
     let backend = Backend::hanging(edge.port(9001)).unwrap();
     let router = edge.start().unwrap();
@@ -74,6 +80,26 @@ fn an_idle_connection_of_any_kind_makes_room() {
     router
         .wait_for_log(&["WARN", "closing idle connections"])
         .unwrap();
+}
+
+fn an_idle_client_makes_room_for_a_newcomer_and_a_busy_one_does_not(version: Version) {
+    let (edge, _backend, router) = start("limit-versions");
+    let busy = edge
+        .client(version, HOST)
+        .unwrap()
+        .download(&url("/watch"))
+        .unwrap();
+    let mut idle = edge.client(version, HOST).unwrap();
+    idle.get(&url("/")).unwrap();
+    let newcomer = || edge.client(version, HOST)?.get(&url("/"));
+    wait::until_true("a newcomer to be served", || {
+        newcomer().is_ok_and(|it| it.status() == 200)
+    })
+    .unwrap();
+    router.wait_for_metric(OPEN, 1).unwrap();
+    idle.get(&url("/")).unwrap_err();
+    drop(busy);
+    router.wait_for_metric(OPEN, 0).unwrap();
 }
 
 #[test]

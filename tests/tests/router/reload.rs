@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use harness::ca::KeyKind;
 use harness::clients::any::Version;
-use harness::clients::http1::{Connection, TlsClient};
+use harness::clients::http1::Connection;
 use harness::clients::load::Load;
 use harness::clients::websocket;
 use harness::edge::{Edge, HOST, Upstream, route_file};
@@ -15,25 +15,32 @@ use harness::servers::backend::{Backend, OK};
 use harness::servers::nginx::Ingress;
 use harness::{folder, wait};
 
-use crate::every_protocol::for_every_protocol;
+use crate::every_protocol::{edge_for_all, for_every_protocol, get};
 
 for_every_protocol! {
     a_drain_ends_at_its_deadline,
     a_download_outlasts_a_reload_and_a_drain,
+    sighup_brings_new_routes_in_and_takes_old_ones_out,
+    a_changed_file_is_noticed_without_a_signal,
+    a_bad_file_changes_nothing_of_its_own_and_nobody_elses,
+    reloads_cut_neither_websocket_nor_download_nor_get,
+    a_drain_that_is_to_wait_serves_meanwhile_and_says_that_it_is_not_ready,
 }
 
 const OTHER: &str = "other.acme.example.org";
 
-fn get(host: &str) -> String {
+fn raw_get(host: &str) -> String {
     format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n")
 }
 
-fn status(edge: &Edge, host: &str) -> u16 {
-    edge.connect(HOST)
+/// The status of `host`, on a connection for [`HOST`].
+fn status(edge: &Edge, version: Version, host: &str) -> u16 {
+    let mut client = edge.client(version, HOST).unwrap();
+    client
+        .get(&format!("https://{host}/"))
         .unwrap()
-        .exchange(get(host))
-        .unwrap()
-        .status
+        .status()
+        .into()
 }
 
 /// Writes the edge's one route file with these hosts.
@@ -44,33 +51,34 @@ fn route(edge: &Edge, hosts: &[&str]) {
         .unwrap();
 }
 
-#[test]
-fn sighup_brings_new_routes_in_and_takes_old_ones_out() {
-    let edge = Edge::with_backend("reload-hup", 9001).unwrap();
+fn sighup_brings_new_routes_in_and_takes_old_ones_out(version: Version) {
+    let edge = edge_for_all("reload-hup");
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     let mut router = edge.start().unwrap();
-    let mut open = edge.connect(HOST).unwrap();
+    let mut open = edge.client(version, HOST).unwrap();
     assert_eq!(
         (
-            open.exchange(get(HOST)).unwrap().status,
-            status(&edge, OTHER)
+            open.exchange(get("/")).unwrap().status().as_u16(),
+            status(&edge, version, OTHER)
         ),
         (200, 404)
     );
     route(&edge, &[OTHER]);
     router.reload();
-    wait::until_true("the new route", || status(&edge, OTHER) == 200).unwrap();
-    assert_eq!(status(&edge, HOST), 404, "the old route is gone");
+    wait::until_true("the new route", || status(&edge, version, OTHER) == 200).unwrap();
+    assert_eq!(status(&edge, version, HOST), 404, "the old route is gone");
     // A connection from before knows the new routes too.
-    assert_eq!(open.exchange(get(OTHER)).unwrap().status, 200);
+    assert_eq!(
+        open.get(&format!("https://{OTHER}/")).unwrap().status(),
+        200
+    );
 }
 
-#[test]
-fn a_changed_file_is_noticed_without_a_signal() {
-    let edge = Edge::with_backend("reload-watch", 9001).unwrap();
+fn a_changed_file_is_noticed_without_a_signal(version: Version) {
+    let edge = edge_for_all("reload-watch");
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     let _router = edge.start().unwrap();
-    assert_eq!(status(&edge, OTHER), 404);
+    assert_eq!(status(&edge, version, OTHER), 404);
     // A new file, a changed one, a removed one.
     let extra = route_file(
         "acme",
@@ -78,20 +86,19 @@ fn a_changed_file_is_noticed_without_a_signal() {
         &[(OTHER, "more")],
     );
     edge.routes("acme-more", &extra).unwrap();
-    wait::until_true("the new file", || status(&edge, OTHER) == 200).unwrap();
+    wait::until_true("the new file", || status(&edge, version, OTHER) == 200).unwrap();
     let third = "third.acme.example.org";
     edge.routes("acme-more", &extra.replace(OTHER, third))
         .unwrap();
-    wait::until_true("the changed file", || status(&edge, third) == 200).unwrap();
-    assert_eq!(status(&edge, OTHER), 404);
+    wait::until_true("the changed file", || status(&edge, version, third) == 200).unwrap();
+    assert_eq!(status(&edge, version, OTHER), 404);
     std::fs::remove_file(edge.folder().join("routes.d/acme-more.yaml")).unwrap();
-    wait::until_true("the removed file", || status(&edge, third) == 404).unwrap();
-    assert_eq!(status(&edge, HOST), 200);
+    wait::until_true("the removed file", || status(&edge, version, third) == 404).unwrap();
+    assert_eq!(status(&edge, version, HOST), 200);
 }
 
-#[test]
-fn a_bad_file_changes_nothing_of_its_own_and_nobody_elses() {
-    let edge = Edge::with_backend("reload-bad", 9001).unwrap();
+fn a_bad_file_changes_nothing_of_its_own_and_nobody_elses(version: Version) {
+    let edge = edge_for_all("reload-bad");
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     let mut router = edge.start().unwrap();
     let good = route_file(
@@ -136,15 +143,18 @@ fn a_bad_file_changes_nothing_of_its_own_and_nobody_elses() {
             words.iter().all(|word| log.contains(word)).then_some(log)
         });
         said.unwrap_or_else(|error| panic!("{error:#}; log: {}", router.log().split_off(before)));
-        wait::until_true("the other file", || status(&edge, OTHER) == 200).unwrap();
-        assert_eq!(status(&edge, HOST), 200, "{what}");
+        wait::until_true("the other file", || status(&edge, version, OTHER) == 200).unwrap();
+        assert_eq!(status(&edge, version, HOST), 200, "{what}");
         // Back to good files, and the router is as able as before.
         edge.routes("acme", &good).unwrap();
         router.reload();
-        wait::until_true("the good files", || status(&edge, OTHER) == 200).unwrap();
+        wait::until_true("the good files", || status(&edge, version, OTHER) == 200).unwrap();
         std::fs::remove_file(edge.folder().join("routes.d/zz-extra.yaml")).unwrap();
         router.reload();
-        wait::until_true("the extra route to go", || status(&edge, OTHER) == 404).unwrap();
+        wait::until_true("the extra route to go", || {
+            status(&edge, version, OTHER) == 404
+        })
+        .unwrap();
     }
     // router.yaml itself.
     folder::write(
@@ -154,7 +164,7 @@ fn a_bad_file_changes_nothing_of_its_own_and_nobody_elses() {
     .unwrap();
     router.reload();
     router.wait_for_log(&["router.yaml", "htps"]).unwrap();
-    assert_eq!(status(&edge, HOST), 200);
+    assert_eq!(status(&edge, version, HOST), 200);
 }
 
 #[test]
@@ -186,7 +196,7 @@ fn a_router_starts_beside_broken_files_with_what_was_last_good() {
     edge.routes("acme", "tenant: [").unwrap();
     let mut router = edge.start().unwrap();
     assert_eq!(shown(name).as_ref(), Some(&before));
-    assert_eq!(status(&edge, HOST), 200);
+    assert_eq!(status(&edge, Version::H1, HOST), 200);
     for words in [["globex.key", "does not match"], ["acme.yaml", "1:9"]] {
         router.wait_for_log(&words).unwrap();
     }
@@ -236,7 +246,7 @@ fn settings_change_without_a_restart() {
     let status = |edge: &Edge| {
         Connection::plain(edge.http[0])
             .unwrap()
-            .exchange(get(HOST))
+            .exchange(raw_get(HOST))
             .unwrap()
             .status
     };
@@ -247,9 +257,8 @@ fn settings_change_without_a_restart() {
     wait::until_true("the new redirect", || status(&edge) == 301).unwrap();
 }
 
-#[test]
-fn reloads_cut_neither_websocket_nor_download_nor_get() {
-    let edge = Edge::with_backend("reload-live", 31380).unwrap();
+fn reloads_cut_neither_websocket_nor_download_nor_get(version: Version) {
+    let edge = edge_for_all("reload-live");
     let echo = websocket::EchoServer::start(None, edge.port(9000)).unwrap();
     let ingress = Ingress {
         websocket: Some(echo.address()),
@@ -275,10 +284,13 @@ fn reloads_cut_neither_websocket_nor_download_nor_get() {
     let mut socket =
         websocket::Client::open(&format!("wss://{HOST}/ws"), edge.connect(HOST).unwrap()).unwrap();
     socket.echo("before").unwrap();
-    let mut download = edge.connect(OTHER).unwrap();
-    download.send(get(OTHER)).unwrap();
-    download.take_through(b"begins;").unwrap();
-    let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
+    let client = edge.client(version, OTHER).unwrap();
+    let mut download = client
+        .download(&format!("https://{OTHER}/"))
+        .unwrap()
+        .into_body();
+    download.read_exact(&mut [0; 7]).unwrap();
+    let tls = version.tls(&edge.ca);
     let load = Load::start(2, &tls, edge.https[0], &[HOST], None);
     for number in 1..=5 {
         load.wait_for(20).unwrap();
@@ -296,7 +308,7 @@ fn reloads_cut_neither_websocket_nor_download_nor_get() {
         socket.echo(&format!("after reload {number}")).unwrap();
     }
     go_on.send(()).unwrap();
-    assert_eq!(download.response_rest(), "ends");
+    assert_eq!(std::io::read_to_string(download).unwrap(), "ends");
     socket.close().unwrap();
     assert_eq!(load.finish().failures, Vec::<String>::new());
     drop(slow);
@@ -347,9 +359,9 @@ fn sigterm_lets_requests_finish_and_takes_no_new_ones() {
         200
     );
     let mut plain = Connection::plain(edge.http[0]).unwrap();
-    assert_eq!(plain.exchange(get(HOST)).unwrap().status, 308);
+    assert_eq!(plain.exchange(raw_get(HOST)).unwrap().status, 308);
     let mut busy = edge.connect(HOST).unwrap();
-    busy.send(get(HOST)).unwrap();
+    busy.send(raw_get(HOST)).unwrap();
     let head = busy.take_through(b"begins;").unwrap();
     assert!(
         !String::from_utf8_lossy(&head)
@@ -389,7 +401,7 @@ fn an_answer_that_begins_during_a_drain_says_close() {
     let (backend, go_on) = Backend::gated(edge.port(9001)).unwrap();
     let mut router = edge.start().unwrap();
     let mut client = edge.connect(HOST).unwrap();
-    client.send(get(HOST)).unwrap();
+    client.send(raw_get(HOST)).unwrap();
     backend.wait_for("GET / ").unwrap();
     router.terminate();
     wait::until_true("the listeners to close", || {
@@ -446,14 +458,13 @@ fn a_download_outlasts_a_reload_and_a_drain(version: Version) {
     assert!(router.process.wait(wait::PATIENCE).unwrap().success());
 }
 
-#[test]
-fn a_drain_that_is_to_wait_serves_meanwhile_and_says_that_it_is_not_ready() {
-    let mut edge = Edge::with_backend("drain-delay", 9001).unwrap();
+fn a_drain_that_is_to_wait_serves_meanwhile_and_says_that_it_is_not_ready(version: Version) {
+    let mut edge = edge_for_all("drain-delay");
     edge.more = "timeouts:\n  drain_delay: 2s\n  drain: 1s\n".into();
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     let mut router = edge.start().unwrap();
-    let mut kept = edge.connect(HOST).unwrap();
-    assert_eq!(kept.exchange(get(HOST)).unwrap().status, 200);
+    let mut kept = edge.client(version, HOST).unwrap();
+    assert_eq!(kept.exchange(get("/")).unwrap().status(), 200);
     let since = Instant::now();
     router.terminate();
     wait::until_true("it to say that it is not ready", || {
@@ -462,12 +473,14 @@ fn a_drain_that_is_to_wait_serves_meanwhile_and_says_that_it_is_not_ready() {
     .unwrap();
     assert!(router.admin("/healthz").is_err());
     while since.elapsed() < Duration::from_millis(1_500) {
-        let old = kept.exchange(get(HOST));
-        let new = edge.connect(HOST).and_then(|mut it| it.exchange(get(HOST)));
+        let old = kept.exchange(get("/"));
+        let new = edge
+            .client(version, HOST)
+            .and_then(|mut it| it.exchange(get("/")));
         // After a stall the delay may be over.
         if since.elapsed() < Duration::from_secs(2) {
-            assert_eq!(old.unwrap().status, 200, "an old one");
-            assert_eq!(new.unwrap().status, 200, "a new one");
+            assert_eq!(old.unwrap().status(), 200, "an old one");
+            assert_eq!(new.unwrap().status(), 200, "a new one");
         }
     }
     router.process.wait(wait::PATIENCE).unwrap();

@@ -1,12 +1,19 @@
 //! When client connections or buffer memory run out, the tenant that holds the most loses.
 
+use harness::clients::any::{Version, body};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
 use harness::tool::Tool;
 use harness::wait;
+use http::Request;
 
+use crate::every_protocol::{fetch, for_every_protocol};
 use crate::greedy::{Client, NEIGHBOUR, SQUATTERS, STALLERS, dropped, edge, request};
 use crate::tenant_limits::{get, watch};
+
+for_every_protocol! {
+    stalled_downloads_are_cut_to_fit_and_a_neighbour_is_served,
+}
 
 #[test]
 fn connections_in_any_state_leave_room_for_a_neighbour() {
@@ -46,6 +53,27 @@ fn stalled_transfers_of_any_kind_are_cut_to_fit_and_a_neighbours_is_not() {
             scope.spawn(move || check(kind, open));
         }
     });
+}
+
+fn stalled_downloads_are_cut_to_fit_and_a_neighbour_is_served(version: Version) {
+    let (mut edge, _backends) = edge("buffer_memory: 8MiB");
+    edge.http3 = true;
+    let router = edge.start().unwrap();
+    let hosts = ["large.example.org", "h2.example.org"].repeat(20);
+    let stall = |host| {
+        let mut client = edge.client(version, host).unwrap();
+        let request = Request::get(format!("https://{host}/"))
+            .body(body(""))
+            .unwrap();
+        (client.start(request).unwrap(), client)
+    };
+    let _held = Vec::from_iter(hosts.into_iter().map(stall));
+    wait::until_true("the downloads to fit", || {
+        assert_eq!(fetch(&edge, version, NEIGHBOUR).status(), 200);
+        router.metric(&dropped("greedy", "transfer")).unwrap() >= 5
+            && (1..=8 << 20).contains(&router.metric("router_buffered_bytes ").unwrap())
+    })
+    .unwrap();
 }
 
 #[test]

@@ -1,13 +1,27 @@
 //! The handshake: versions, ALPN, which certificate, key exchange.
 
 use harness::ca::{Ca, KeyKind};
+use harness::clients::any::Version;
 use harness::clients::http1::TlsClient;
+use harness::clients::http2::run;
+use harness::clients::http3::Quic;
 use harness::edge::router::tool;
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::{Backend, OK};
 use harness::tool::{Output, Tool};
 use harness::{folder, wait};
+use rustls::pki_types::CertificateDer;
 use rustls::{NamedGroup, ProtocolVersion};
+
+use crate::every_protocol::{edge_for_all, for_every_protocol, get};
+
+for_every_protocol! {
+    an_exact_name_comes_before_a_wildcard,
+    a_refused_name_is_logged_once_and_a_crowd_of_them_is_not,
+    a_certificate_is_renewed_without_a_restart,
+    a_bad_certificate_leaves_the_last_good_one,
+    a_certificate_from_another_ca_takes_no_name_even_after_a_restart,
+}
 
 /// `openssl s_client` against the edge, with the authority's certificate to check against.
 fn s_client(edge: &Edge, name: Option<&str>, options: &[&str]) -> Output {
@@ -37,6 +51,21 @@ fn subject(output: &Output) -> &str {
         .lines()
         .find(|line| line.trim_start().starts_with("subject="));
     line.unwrap_or_default().trim()
+}
+
+/// The certificate of a new connection, in DER.
+fn shown(edge: &Edge, version: Version, name: &str) -> anyhow::Result<Vec<u8>> {
+    let tls = version.tls(&edge.ca);
+    if version != Version::H3 {
+        let connection = tls.connect(edge.https[0], name)?;
+        return Ok(connection.handshake().unwrap().certificate.clone());
+    }
+    run(async {
+        let quic = Quic::connect(&tls, edge.https[0], name, 4096).await?;
+        let chain = quic.connection.peer_identity().unwrap();
+        quic.close().await;
+        Ok(chain.downcast::<Vec<CertificateDer<'_>>>().unwrap()[0].to_vec())
+    })
 }
 
 #[test]
@@ -113,9 +142,9 @@ fn alpn_offers_h2_and_http_1_1() {
     );
 }
 
-#[test]
-fn an_exact_name_comes_before_a_wildcard() {
-    let edge = Edge::new("tls-sni").unwrap();
+fn an_exact_name_comes_before_a_wildcard(version: Version) {
+    let mut edge = Edge::new("tls-sni").unwrap();
+    edge.http3 = true;
     edge.certificate("a-wild", &["*.example.org"], KeyKind::Ecdsa)
         .unwrap();
     edge.certificate("b-exact", &["shop.example.org"], KeyKind::Ecdsa)
@@ -126,20 +155,23 @@ fn an_exact_name_comes_before_a_wildcard() {
         .unwrap();
     let _router = edge.start().unwrap();
     for (name, certificate) in [
-        ("shop.example.org", "CN = shop.example.org"),
-        ("SHOP.example.ORG", "CN = shop.example.org"),
-        ("other.example.org", "CN = *.example.org"),
-        ("a.deep.example.org", "CN = *.deep.example.org"),
+        ("shop.example.org", "shop.example.org"),
+        ("SHOP.example.ORG", "shop.example.org"),
+        ("other.example.org", "*.example.org"),
+        ("a.deep.example.org", "*.deep.example.org"),
     ] {
-        let output = s_client(&edge, Some(name), &[]);
+        let der = shown(&edge, version, name).unwrap();
         assert!(
-            subject(&output).ends_with(certificate),
-            "{name}: {}",
-            output.stdout
+            String::from_utf8_lossy(&der).contains(certificate),
+            "{name}"
         );
     }
     // A wildcard stands for one label.
-    assert!(!agreed(&s_client(&edge, Some("a.b.example.org"), &[])));
+    let error = shown(&edge, version, "a.b.example.org").unwrap_err();
+    assert!(
+        !format!("{error:#}").contains("invalid peer certificate"),
+        "{error:#}"
+    );
 }
 
 #[test]
@@ -208,9 +240,8 @@ fn a_client_that_knows_only_rsa_gets_the_wildcards_certificate() {
     }
 }
 
-#[test]
-fn a_refused_name_is_logged_once_and_a_crowd_of_them_is_not() {
-    let edge = Edge::with_backend("tls-refused", 9001).unwrap();
+fn a_refused_name_is_logged_once_and_a_crowd_of_them_is_not(version: Version) {
+    let edge = edge_for_all("tls-refused");
     let bare = route_file(
         "globex",
         &[Upstream::plain("web", &[edge.port(9001)])],
@@ -225,10 +256,13 @@ fn a_refused_name_is_logged_once_and_a_crowd_of_them_is_not() {
         ])
         .unwrap();
     for number in 0..40 {
-        assert!(edge.connect(&format!("n{number}.example.com")).is_err());
+        assert!(
+            edge.client(version, &format!("n{number}.example.com"))
+                .is_err()
+        );
     }
     for _ in 0..3 {
-        assert!(edge.connect("www.globex.example.net").is_err());
+        assert!(edge.client(version, "www.globex.example.net").is_err());
     }
     router
         .wait_for_log(&["handshake rejected", "www.globex.example.net", "globex"])
@@ -304,41 +338,31 @@ fn a_session_is_resumed() {
     assert_eq!(reused, 5, "{}", output.stdout);
 }
 
-#[test]
-fn a_certificate_is_renewed_without_a_restart() {
-    let edge = Edge::with_backend("tls-renew", 9001).unwrap();
+fn a_certificate_is_renewed_without_a_restart(version: Version) {
+    let edge = edge_for_all("tls-renew");
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     let mut router = edge.start().unwrap();
-    let mut open = edge.connect(HOST).unwrap();
-    let first = open.handshake().unwrap().certificate.clone();
+    let mut open = edge.client(version, HOST).unwrap();
+    let first = shown(&edge, version, HOST).unwrap();
 
     edge.certificate("acme", &["*.acme.example.org"], KeyKind::Ecdsa)
         .unwrap();
     router.reload();
     wait::until_true("the new certificate to be served", || {
-        edge.connect(HOST)
-            .is_ok_and(|it| it.handshake().unwrap().certificate != first)
+        shown(&edge, version, HOST).is_ok_and(|it| it != first)
     })
     .unwrap();
-    let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
     assert_eq!(
-        open.exchange(request).unwrap().status,
+        open.exchange(get("/")).unwrap().status(),
         200,
         "the open connection was cut"
     );
 }
 
-#[test]
-fn a_bad_certificate_leaves_the_last_good_one() {
-    let edge = Edge::with_backend("tls-bad", 9001).unwrap();
+fn a_bad_certificate_leaves_the_last_good_one(version: Version) {
+    let edge = edge_for_all("tls-bad");
     let mut router = edge.start().unwrap();
-    let before = edge
-        .connect(HOST)
-        .unwrap()
-        .handshake()
-        .unwrap()
-        .certificate
-        .clone();
+    let before = shown(&edge, version, HOST).unwrap();
     folder::write(
         &edge.folder().join("certs/acme.crt"),
         "this is no certificate",
@@ -346,13 +370,7 @@ fn a_bad_certificate_leaves_the_last_good_one() {
     .unwrap();
     router.reload();
     router.wait_for_log(&["acme.crt"]).unwrap();
-    let after = edge
-        .connect(HOST)
-        .unwrap()
-        .handshake()
-        .unwrap()
-        .certificate
-        .clone();
+    let after = shown(&edge, version, HOST).unwrap();
     assert_eq!(before, after);
 }
 
@@ -378,9 +396,8 @@ fn what_is_not_tls_is_turned_away() {
     assert!(tls.connect(edge.https[0], HOST).is_ok());
 }
 
-#[test]
-fn a_certificate_from_another_ca_takes_no_name_even_after_a_restart() {
-    let edge = Edge::with_backend("tls-conflict", 9001).unwrap();
+fn a_certificate_from_another_ca_takes_no_name_even_after_a_restart(version: Version) {
+    let edge = edge_for_all("tls-conflict");
     let _backend = Backend::answering(edge.port(9001), OK).unwrap();
     let mut router = edge.start().unwrap();
     let other = Ca::new("tenant's own").unwrap();
@@ -389,7 +406,7 @@ fn a_certificate_from_another_ca_takes_no_name_even_after_a_restart() {
         .unwrap();
     router.reload();
     router.wait_for_metric("router_certificates ", 2).unwrap();
-    edge.connect(HOST).unwrap();
+    edge.client(version, HOST).unwrap();
     router
         .wait_for_log(&["z-tenant.crt", "another issuer"])
         .unwrap();
@@ -404,5 +421,5 @@ fn a_certificate_from_another_ca_takes_no_name_even_after_a_restart() {
         check.stderr
     );
     let _router = edge.start().unwrap();
-    edge.connect(HOST).unwrap();
+    edge.client(version, HOST).unwrap();
 }
