@@ -9,4 +9,5 @@ pub mod http2;
 pub mod http2_crowd;
 pub mod http3;
 pub mod load;
+pub mod session;
 pub mod websocket;

@@ -7,3 +7,5 @@ pub mod http2;
 pub mod keepalived;
 pub mod nginx;
 pub mod pebble;
+pub mod postgres;
+pub mod sshd;

@@ -5,11 +5,12 @@ use std::thread;
 use harness::ca::{Ca, KeyKind};
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::database::{self, Database};
+use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::on_demand::platform::{CLUSTERED, Platform, SINGLE};
 use harness::cluster::provisioned::{Person, ZONE};
 use harness::cluster::wait;
 use harness::hosts::namespace::Host;
+use harness::servers::postgres;
 use harness::tool::Tool;
 use serde_json::json;
 
@@ -88,7 +89,7 @@ impl Scene {
         let target = format!(
             "host='{host}' hostaddr={router} port={port} user=postgres password=secret connect_timeout=10"
         );
-        let psql = Tool::new(&database::psql().unwrap()).args([
+        let psql = Tool::new(&postgres::program("psql").unwrap()).args([
             &target,
             "-XAtc",
             "select count(*) from orders",

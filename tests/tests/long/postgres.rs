@@ -2,25 +2,15 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 
 use harness::ca::KeyKind;
-use harness::cluster::parts;
 use harness::edge::upgradable::Upgradable;
 use harness::edge::{Edge, HOST};
 use harness::process::Process;
 use harness::servers::backend::Backend;
+use harness::servers::postgres;
 use harness::tool::Tool;
 use harness::{folder, wait};
-
-/// PostgreSQL does not run as root.
-const AS_USER: [&str; 2] = ["--map-user=1000", "--map-group=1000"];
-
-fn program(name: &str) -> String {
-    let root = parts::downloaded("postgres-15").unwrap();
-    format!("{}/usr/lib/postgresql/15/bin/{name}", root.display())
-}
 
 fn route(edge: &Edge, tenant: &str, port: u16, options: &str) {
     let endpoint = edge.port(port);
@@ -32,42 +22,11 @@ fn route(edge: &Edge, tenant: &str, port: u16, options: &str) {
 
 /// A server whose `cluster_name` is the tenant's.
 fn server(edge: &Edge, tenant: &str, port: u16) -> Process {
-    let (data, address) = (edge.folder().join(tenant), edge.port(port));
-    Tool::new("unshare")
-        .args(AS_USER)
-        .args([&program("initdb"), "--no-sync", "--username=postgres"])
-        .args([&data])
-        .succeed()
-        .unwrap();
     let leaf = edge
         .ca
         .issue(&[&format!("{tenant}.example.org")], KeyKind::Ecdsa)
         .unwrap();
-    leaf.write(&data, "server").unwrap();
-    std::fs::set_permissions(
-        data.join("server.key"),
-        std::fs::Permissions::from_mode(0o600),
-    )
-    .unwrap();
-    folder::write(&data.join("pg_hba.conf"), "hostssl all all all trust\n").unwrap();
-    let mut command = Command::new("unshare");
-    command
-        .args(AS_USER)
-        .arg(program("postgres"))
-        .arg("-D")
-        .arg(&data);
-    command.args([
-        "-l",
-        "-k",
-        "",
-        "-h",
-        &address.ip().to_string(),
-        "-p",
-        &port.to_string(),
-    ]);
-    command.args(["-c", "jit=off", "-c", &format!("cluster_name={tenant}")]);
-    let process = Process::start(tenant, command, None, edge.folder()).unwrap();
-    wait::until_true("PostgreSQL", || process.log().contains("ready to accept")).unwrap();
+    let process = postgres::start(tenant, edge.port(port), &leaf, None, edge.folder()).unwrap();
     route(edge, tenant, port, "");
     process
 }
@@ -78,7 +37,7 @@ fn psql(edge: &Edge, name: &str, options: &str, statement: &str) -> String {
         "host={name} hostaddr={} user=postgres {options}",
         edge.port(5432).ip()
     );
-    let output = Tool::new(&program("psql"))
+    let output = Tool::new(&postgres::program("psql").unwrap())
         .args([&target, "-XAtc", statement])
         .run()
         .unwrap();
@@ -134,7 +93,7 @@ fn psql_reaches_the_database_of_its_host_name() {
             "host={name}.example.org hostaddr={} user=postgres",
             edge.port(5432).ip()
         );
-        let state = Tool::new(&program("pg_isready"))
+        let state = Tool::new(&postgres::program("pg_isready").unwrap())
             .args(["-d", &target])
             .run()
             .unwrap()

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use super::objects::stateful;
 use super::{Person, Site};
 use crate::cluster::images::Image;
-use crate::cluster::parts::{self, Parts};
+use crate::cluster::parts::Parts;
 use crate::cluster::wait;
 
 /// The pod `db-0`, with the claim `default/data-db-0`.
@@ -44,15 +44,6 @@ impl Person {
             Ok(self.kubectl(&["get", "service", service, path])?.parse()?)
         })
     }
-}
-
-/// The path of psql on this machine.
-///
-/// # Errors
-/// If it is not downloaded.
-pub fn psql() -> Result<String> {
-    let root = parts::downloaded("postgres-15")?;
-    Ok(format!("{}/usr/lib/postgresql/15/bin/psql", root.display()))
 }
 
 impl Database {

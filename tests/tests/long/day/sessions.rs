@@ -1,11 +1,10 @@
 //! Clients of LoadBalancer Services. Each keeps one session for the whole day, and opens new ones beside it.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use harness::cluster::provisioned::database::{self, Database};
+use anyhow::Result;
+use harness::clients::session::Session;
+use harness::cluster::provisioned::database::Database;
 use serde_json::json;
 
 use super::shop::Shop;
@@ -48,8 +47,7 @@ pub(super) fn psql(visitor: &mut Visitor) -> Result<()> {
         "host={} port={port} user=postgres password=secret",
         visitor.router.ip()
     );
-    let line = ["timeout", "3000", &database::psql()?, "-XqAt", &target];
-    converse(visitor, &line, |id| format!("select '{id}';"))
+    converse(visitor, || Session::psql(&target))
 }
 
 pub(super) fn ssh(visitor: &mut Visitor) -> Result<()> {
@@ -70,8 +68,6 @@ pub(super) fn ssh(visitor: &mut Visitor) -> Result<()> {
     );
     let alias = format!("-oHostKeyAlias={host}");
     let line = [
-        "timeout",
-        "3000",
         "ssh",
         "-F",
         &config,
@@ -80,45 +76,21 @@ pub(super) fn ssh(visitor: &mut Visitor) -> Result<()> {
         &alias,
         "-oControlPath=none",
         &host,
-        "cat",
     ];
-    converse(visitor, &line, str::to_owned)
+    converse(visitor, || Session::ssh(&line))
 }
 
-/// Runs a client that prints an ID when it reads the `request` for it.
-fn converse(visitor: &mut Visitor, line: &[&str], request: fn(&str) -> String) -> Result<()> {
-    let start = || {
-        Command::new(line[0])
-            .args(&line[1..])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-    };
-    let mut sessions = [start()?, start()?];
-    let mut exchange = |visitor: &mut Visitor, count: usize| {
+fn converse(visitor: &mut Visitor, start: impl Fn() -> Result<Session>) -> Result<()> {
+    let (mut sessions, mut count) = ([start()?, start()?], 0_usize);
+    while visitor.stays_after(PAUSE) {
+        count += 1;
         if count.is_multiple_of(MESSAGES_PER_NEW_SESSION) {
-            sessions[1].wait()?;
             sessions[1] = start()?;
         }
         for session in &mut sessions {
-            let (id, mut reply) = (visitor.id(), String::new());
-            if let (Some(input), Some(output)) = (&mut session.stdin, &mut session.stdout) {
-                writeln!(input, "{}", request(&id))?;
-                BufReader::new(output).read_line(&mut reply)?;
-            }
-            ensure!(reply.trim() == id, "the session replied {reply:?}");
+            session.echo(&visitor.id())?;
             visitor.succeeded();
         }
-        Ok(())
-    };
-    let (mut result, mut count) = (Ok(()), 1);
-    while result.is_ok() && visitor.stays_after(PAUSE) {
-        result = exchange(visitor, count);
-        count += 1;
     }
-    // Waiting closes their input.
-    for mut session in sessions {
-        session.wait()?;
-    }
-    result
+    Ok(())
 }
