@@ -44,6 +44,7 @@ packages_for() {
             glewlwyd) echo 'sqlite3:sqlite3 libcbor0.8:/usr/lib/*/libcbor.so.0.8 libconfig9:/usr/lib/*/libconfig.so.9' \
                 'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
             postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
+            sshd) echo 'openssh-client:ssh libwrap0:/usr/lib/*/libwrap.so.0' ;;
             edge) echo "$NEEDS_EDGE faketime:faketime" ;;
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
@@ -70,6 +71,7 @@ download() {
             parts) build_parts ;;
             promtool) fetch_promtool ;;
             postgres) fetch_packages postgres-15 postgresql-15 postgresql-client-15 ;;
+            sshd) fetch_packages openssh-server openssh-server ;;
             glewlwyd) fetch_packages glewlwyd-2 glewlwyd glewlwyd-common libjs-jquery libjs-bootstrap4 libjs-popper.js ;;
             seaweedfs)
                 conda_forge "$cache/seaweedfs-4.18" 1 bin \

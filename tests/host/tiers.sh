@@ -67,7 +67,7 @@ default_tier() {
 # subject NAME: sets its needs, the crates whose unit tests belong to it, and the binaries that its end-to-end tests start.
 subject() {
     case $1 in
-        router) needs='edge guard haproxy:haproxy keepalived:keepalived ngtcp2-client:gtlsclient pebble:pebble' crates=router binaries='router nodeguard' ;;
+        router) needs='edge guard postgres sshd haproxy:haproxy keepalived:keepalived ngtcp2-client:gtlsclient pebble:pebble' crates=router binaries='router nodeguard' ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
@@ -142,7 +142,7 @@ long_tier() {
             boots) all="$all guard hosts" ;;
             broker_kills) all="$all edge" ;;
             pressure) all="$all edge guard pebble:pebble" ;;
-            mixes) all="$all edge guard haproxy:haproxy" ;;
+            mixes) all="$all edge guard postgres sshd haproxy:haproxy" ;;
             simulation) all="$all iproute2:ip" ;;
             registry_drills) all="$all edge etcd nftables:nft" ;;
             storm) all="$all edge etcd" ;;

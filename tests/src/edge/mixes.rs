@@ -1,6 +1,7 @@
 //! Generated traffic of well-behaved clients, sent through the guarded router and through HAProxy.
 //!
 //! The router must serve every request. HAProxy shows whose fault a failure is: if it fails too, suspect the test.
+//! Only the router also carries real psql and SSH sessions, and is upgraded during some mixes.
 //! A seed fixes what clients and endpoints do, but not how the scheduler interleaves them.
 
 mod client;
@@ -8,6 +9,7 @@ mod endpoint;
 mod generator;
 mod model;
 mod payload;
+mod sessions;
 mod site;
 mod stall;
 
@@ -25,7 +27,7 @@ use self::site::Site;
 /// Mixes that run at once, each with its own proxies. A mix mostly waits for its line.
 const LANES: usize = 8;
 
-/// The error of each failed exchange, by its id.
+/// The error of each failed exchange or dialogue, by its id.
 type Failures = BTreeMap<u32, String>;
 
 /// Runs the mix of each seed, or only that of `GATEHOUSE_SEED`.
@@ -76,20 +78,24 @@ struct Outcome {
 /// The proxies keep running between mixes, so that leaks and spoiled connection pools show.
 fn run_lane(next_seed: impl Fn() -> Option<u32>) -> Result<Vec<Outcome>> {
     let (mut ours, theirs) = (Site::new()?, Site::new()?);
-    let (_guard, process) = ours.start_router()?;
+    let mut gatehouse = ours.start_router()?;
     let _haproxy = theirs.start_haproxy()?;
     let mut outcomes = Vec::new();
     while let Some(seed) = next_seed() {
         let (mix, started) = (generator::mix(seed), Instant::now());
         let (router, haproxy) = thread::scope(|scope| {
-            let haproxy = scope.spawn(|| theirs.run(&mix));
-            (ours.run(&mix), haproxy.join().expect("no panic"))
+            let haproxy = scope.spawn(|| theirs.visit(&mix));
+            (
+                ours.run_router(&mix, &mut gatehouse),
+                haproxy.join().expect("no panic"),
+            )
         });
         let (router, haproxy) = (router?, haproxy?);
         eprintln!(
-            "seed {seed}: {:?} on {:?}, {:.1?}: of {} requests, the router failed {} and HAProxy {}",
+            "seed {seed}: {:?} on {:?}{}, {:.1?}: of {} requests, the router failed {} and HAProxy {}",
             mix.theme,
             mix.link,
+            mix.upgrade_after.map_or("", |_| " with an upgrade"),
             started.elapsed(),
             mix.exchanges().count(),
             router.len(),
@@ -102,7 +108,7 @@ fn run_lane(next_seed: impl Fn() -> Option<u32>) -> Result<Vec<Outcome>> {
             haproxy,
         };
         if !outcome.router.is_empty() || !outcome.haproxy.is_empty() {
-            outcome.explain(&process.log());
+            outcome.explain(&gatehouse.router.first.log());
         }
         outcomes.push(outcome);
     }
@@ -119,7 +125,10 @@ impl Outcome {
             .chain(self.haproxy.keys().take(1))
         {
             let found = self.mix.exchanges().find(|(_, it)| it.id == *id);
-            let (visitor, exchange) = found.expect("the id is from this mix");
+            let Some((visitor, exchange)) = found else {
+                eprintln!("  seed {}: {}", self.seed, self.router[id]);
+                continue;
+            };
             let [router, haproxy] =
                 [&self.router, &self.haproxy].map(|it| it.get(id).map_or("served", String::as_str));
             let path = format!("\"/{id}\"");

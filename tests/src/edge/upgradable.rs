@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::Edge;
 use super::router::{Router, tool};
+use crate::hosts::namespace::Namespace;
 use crate::program::binary;
 use crate::wait;
 
@@ -19,6 +20,7 @@ pub struct Upgradable {
     /// The first process. Its log and its admin address are also those of its successors.
     pub first: Router,
     binary: PathBuf,
+    namespace: Option<Namespace>,
     successors: Vec<u32>,
 }
 
@@ -42,6 +44,7 @@ impl Upgradable {
         Ok(Self {
             first: edge.start_command(command)?,
             binary: link,
+            namespace: edge.namespace.clone(),
             successors: Vec::new(),
         })
     }
@@ -78,7 +81,9 @@ impl Upgradable {
     /// # Errors
     /// With the command's message, if it fails.
     pub fn upgrade(&mut self) -> Result<()> {
-        let output = tool(&["upgrade", "--pid", &self.pid().to_string()])?.run()?;
+        let output = tool(&["upgrade", "--pid", &self.pid().to_string()])?
+            .namespace(self.namespace.as_ref())
+            .run()?;
         ensure!(output.status.success(), "{}", output.stderr);
         let pid = output.stdout.split(' ').nth(2).context("no process ID")?;
         self.successors.push(pid.parse()?);

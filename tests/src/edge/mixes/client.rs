@@ -1,6 +1,7 @@
-//! Plays the visitors of a mix. They never retry a request.
+//! Plays the visitors of a mix. They repeat only a request that the GOAWAY of an upgrade excluded.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -9,6 +10,7 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -20,6 +22,7 @@ use super::model::{Exchange, Flow, Kind, Mix, Protocol, Route, SCRIPT, Visitor};
 use super::payload::{Outgoing, Payload, Received};
 use super::stall::{Stall, StallingStream};
 use crate::ca::Ca;
+use crate::clients::any::is_unprocessed;
 use crate::clients::http1::TlsClient;
 use crate::clients::http3::{H3Connection, Quic};
 
@@ -48,6 +51,8 @@ pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca, has_http3: bool) 
             host: visitor.route.host(visitor.tenant),
             tls: TlsClient::new(ca, &[alpn]),
             stall: Stall::new(),
+            protocol: visitor.protocol,
+            expects_goaway: mix.upgrade_after.is_some(),
         };
         clients.spawn(client.visit(visitor));
     }
@@ -61,6 +66,8 @@ struct Client {
     host: String,
     tls: TlsClient,
     stall: Stall,
+    protocol: Protocol,
+    expects_goaway: bool,
 }
 
 #[derive(Clone)]
@@ -69,17 +76,74 @@ enum Sender {
     Http3(H3Connection),
 }
 
+/// A connection of HTTP/2 or HTTP/3, or why there is none.
+struct Multiplexed {
+    client: Client,
+    sender: Result<Sender, String>,
+    /// The connection after a GOAWAY.
+    successor: OnceCell<Box<Multiplexed>>,
+}
+
+impl Multiplexed {
+    async fn open(client: Client) -> Self {
+        let sender = match client.protocol {
+            Protocol::Http1 => unreachable!("it has no streams"),
+            Protocol::Http2 { stream_window } => {
+                client
+                    .unless_hung(client.connect_http2(stream_window))
+                    .await
+            }
+            Protocol::Http3 { stream_window } => {
+                client
+                    .unless_hung(client.connect_http3(stream_window))
+                    .await
+            }
+        };
+        Self {
+            client,
+            sender: sender.map_err(|error| format!("{error:#}")),
+            successor: OnceCell::new(),
+        }
+    }
+
+    async fn exchange(&self, exchange: &Exchange) -> Result<()> {
+        let result = self.attempt(exchange).await;
+        if !self.client.expects_goaway || !result.as_ref().is_err_and(is_repeatable) {
+            return result;
+        }
+        let reconnect = async || {
+            let client = Client {
+                stall: Stall::new(),
+                ..self.client.clone()
+            };
+            Box::new(Self::open(client).await)
+        };
+        self.successor
+            .get_or_init(reconnect)
+            .await
+            .attempt(exchange)
+            .await
+    }
+
+    async fn attempt(&self, exchange: &Exchange) -> Result<()> {
+        let work = async {
+            let sender = self.sender.clone().map_err(anyhow::Error::msg)?;
+            let request = request(exchange, &format!("https://{}", self.client.host))?;
+            match sender {
+                Sender::Http2(mut it) => verify(exchange, it.send_request(request).await?).await,
+                Sender::Http3(mut it) => verify(exchange, it.send(request).await?).await,
+            }
+        };
+        self.client.unless_cancelled(exchange, work).await
+    }
+}
+
 impl Client {
     async fn visit(self, visitor: Visitor) -> Failures {
         let results = match visitor.protocol {
             Protocol::Http1 => self.visit_http1(&visitor).await,
-            Protocol::Http2 { stream_window } => {
-                self.visit_multiplexed(&visitor, self.connect_http2(stream_window))
-                    .await
-            }
-            Protocol::Http3 { stream_window } => {
-                self.visit_multiplexed(&visitor, self.connect_http3(stream_window))
-                    .await
+            Protocol::Http2 { .. } | Protocol::Http3 { .. } => {
+                self.visit_multiplexed(&visitor).await
             }
         };
         let failure = |(id, result): (u32, Result<()>)| Some((id, format!("{:#}", result.err()?)));
@@ -129,35 +193,16 @@ impl Client {
         Ok(())
     }
 
-    async fn visit_multiplexed(
-        &self,
-        visitor: &Visitor,
-        connect: impl Future<Output = Result<Sender>>,
-    ) -> Vec<(u32, Result<()>)> {
-        let sender = self.unless_hung(connect).await;
-        let sender = sender.map_err(|error| format!("{error:#}"));
+    async fn visit_multiplexed(&self, visitor: &Visitor) -> Vec<(u32, Result<()>)> {
+        let connection = Arc::new(Multiplexed::open(self.clone()).await);
         let mut results = Vec::new();
         for batch in &visitor.batches {
             sleep(batch.pause_before).await;
             self.stall.start(batch.stall);
             let mut streams = JoinSet::new();
             for &exchange in &batch.exchanges {
-                let (client, sender) = (self.clone(), sender.clone());
-                streams.spawn(async move {
-                    let work = async {
-                        let sender = sender.map_err(anyhow::Error::msg)?;
-                        let request = request(&exchange, &format!("https://{}", client.host))?;
-                        match sender {
-                            Sender::Http2(mut it) => {
-                                verify(&exchange, it.send_request(request).await?).await
-                            }
-                            Sender::Http3(mut it) => {
-                                verify(&exchange, it.send(request).await?).await
-                            }
-                        }
-                    };
-                    (exchange.id, client.unless_cancelled(&exchange, work).await)
-                });
+                let connection = Arc::clone(&connection);
+                streams.spawn(async move { (exchange.id, connection.exchange(&exchange).await) });
             }
             results.extend(streams.join_all().await);
         }
@@ -234,6 +279,11 @@ impl Client {
             () = deadline => Err(anyhow!("nothing arrived for {HANG:?}")),
         }
     }
+}
+
+/// hyper cancels a request that it has not sent when the connection ends.
+fn is_repeatable(error: &anyhow::Error) -> bool {
+    is_unprocessed(error) || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
 }
 
 /// Builds the request, and starts to write its body.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::model::{
-    Batch, Exchange, Flow, Kind, Link, Mix, Pace, Protocol, Route, TENANTS, Theme, Visitor,
+    Batch, Dialogue, Exchange, Flow, Kind, Link, Mix, Pace, Program, Protocol, Route, TENANTS,
+    Theme, Visitor,
 };
 
 /// The default of HTTP/2, and the windows of Firefox, Go and Chromium.
@@ -27,7 +28,8 @@ pub(super) fn mix(seed: u32) -> Mix {
         random: Rng::with_seed(seed.into()),
         last_id: seed.wrapping_mul(10_000),
     };
-    generator.mix(theme)
+    // Rarely enough that a process serves several mixes, and with every theme in turn.
+    generator.mix(theme, seed.is_multiple_of(4))
 }
 
 struct Generator {
@@ -36,7 +38,7 @@ struct Generator {
 }
 
 impl Generator {
-    fn mix(&mut self, theme: Theme) -> Mix {
+    fn mix(&mut self, theme: Theme, upgrades: bool) -> Mix {
         let link = match theme {
             Theme::Trickle => Link::Throttled,
             Theme::Gallery => Link::Fibre,
@@ -76,6 +78,22 @@ impl Generator {
             theme,
             link,
             visitors,
+            dialogues: [Program::Psql, Program::Ssh]
+                .map(|it| self.dialogue(it))
+                .into(),
+            upgrade_after: upgrades.then(|| Duration::from_millis(self.scale(500) as u64)),
+        }
+    }
+
+    fn dialogue(&mut self, program: Program) -> Dialogue {
+        self.last_id = self.last_id.wrapping_add(1);
+        Dialogue {
+            id: self.last_id,
+            program,
+            messages: self.several(2, 10, |it| {
+                let pause = Duration::from_millis(it.sometimes(70, 300) as u64);
+                (pause, it.scale(30_000))
+            }),
         }
     }
 

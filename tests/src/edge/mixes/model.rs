@@ -16,6 +16,9 @@ pub(super) struct Mix {
     pub(super) theme: Theme,
     pub(super) link: Link,
     pub(super) visitors: Vec<Visitor>,
+    pub(super) dialogues: Vec<Dialogue>,
+    /// When the router's binary is upgraded, from the visitors' arrival.
+    pub(super) upgrade_after: Option<Duration>,
 }
 
 impl Mix {
@@ -153,6 +156,23 @@ impl Route {
     pub(super) fn host(self, tenant: &str) -> String {
         format!("{tenant}-{}.example.org", self.name())
     }
+}
+
+/// A session of a real program, which is open before the visitors arrive and until they have left.
+#[derive(Debug)]
+pub(super) struct Dialogue {
+    pub(super) id: u32,
+    pub(super) program: Program,
+    /// The pause before each message, and its length.
+    pub(super) messages: Vec<(Duration, usize)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Program {
+    /// Routed by name, on the PostgreSQL listener.
+    Psql,
+    /// Routed by port.
+    Ssh,
 }
 
 /// Exchanges that start together over HTTP/2, and in turn over HTTP/1.1.

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -10,9 +11,10 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::endpoint::{Endpoint, PLAIN_PORT, TLS_PORT};
 use super::model::{Link, Mix, Route, TENANTS};
+use super::sessions::{SSH_PORT, Servers};
 use super::{Failures, client};
 use crate::ca::KeyKind;
-use crate::edge::router::Router;
+use crate::edge::upgradable::Upgradable;
 use crate::edge::{Edge, guarded};
 use crate::guard::Guard;
 use crate::hosts::line::{Line, Shape};
@@ -27,9 +29,17 @@ pub(super) struct Site {
     proxy: Host,
     /// In the order of [`TENANTS`].
     endpoints: [Endpoint; 2],
+    backends: [Host; 2],
     /// In the order of [`Link::ALL`].
     visitors: Vec<Host>,
     _lines: Vec<Line>,
+}
+
+/// The router of a site, and what only it has.
+pub(super) struct Gatehouse {
+    pub(super) router: Upgradable,
+    servers: Servers,
+    _guard: Guard,
 }
 
 impl Site {
@@ -65,12 +75,36 @@ impl Site {
                 Endpoint::start(&near, TENANTS[0], &leaf)?,
                 Endpoint::start(&far, TENANTS[1], &leaf)?,
             ],
+            backends: [near, far],
             visitors,
             _lines: lines,
         })
     }
 
-    pub(super) fn run(&self, mix: &Mix) -> Result<Failures> {
+    /// Plays the whole mix: visitors, dialogues and the upgrade.
+    pub(super) fn run_router(&self, mix: &Mix, gatehouse: &mut Gatehouse) -> Result<Failures> {
+        let Gatehouse {
+            router, servers, ..
+        } = gatehouse;
+        let visit_and_upgrade = || {
+            thread::scope(|scope| {
+                let visitors = scope.spawn(|| self.visit(mix));
+                if let Some(delay) = mix.upgrade_after {
+                    thread::sleep(delay);
+                    router.upgrade()?;
+                }
+                visitors.join().expect("no panic")
+            })
+        };
+        let namespace = &self.visitors[mix.link as usize].namespace;
+        let (mut failures, visited) =
+            namespace.run(|| servers.converse(&mix.dialogues, visit_and_upgrade));
+        failures.extend(visited?);
+        Ok(failures)
+    }
+
+    /// Plays only the visitors.
+    pub(super) fn visit(&self, mix: &Mix) -> Result<Failures> {
         self.visitors[mix.link as usize].namespace.run(|| {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -84,7 +118,7 @@ impl Site {
         })
     }
 
-    pub(super) fn start_router(&mut self) -> Result<(Guard, Router)> {
+    pub(super) fn start_router(&mut self) -> Result<Gatehouse> {
         self.edge.http3 = true;
         let ports = |route: Route| TENANTS.into_iter().filter_map(move |it| route.port(it));
         let postgres = Vec::from_iter(
@@ -94,7 +128,7 @@ impl Site {
         writeln!(
             self.edge.more,
             "postgres: {{addresses: {postgres:?}}}\ntcp: {{ports: {:?}}}",
-            Vec::from_iter(ports(Route::Port))
+            Vec::from_iter(ports(Route::Port).chain([SSH_PORT]))
         )?;
         let directory = self.edge.folder().display();
         for (tenant, route, endpoint) in self.routes() {
@@ -117,10 +151,13 @@ impl Site {
             );
             self.edge.routes(&host, &text)?;
         }
-        let mut public = vec![self.edge.https[0].port()];
+        let mut public = vec![self.edge.https[0].port(), SSH_PORT];
         public.extend(ports(Route::Postgres).chain(ports(Route::Port)));
-        let guard = guarded::start_guard(&self.proxy.namespace, self.proxy.v4, &public)?;
-        Ok((guard, self.edge.start()?))
+        Ok(Gatehouse {
+            _guard: guarded::start_guard(&self.proxy.namespace, self.proxy.v4, &public)?,
+            servers: Servers::start(&self.edge, &self.backends)?,
+            router: Upgradable::start(&self.edge)?,
+        })
     }
 
     /// HAProxy has its defaults, and the router's timeouts.
