@@ -11,6 +11,7 @@
 pub use registrar;
 
 pub(crate) mod delegate;
+pub(crate) mod state_files;
 pub(crate) mod tcp_info;
 pub(crate) mod traffic;
 

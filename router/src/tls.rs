@@ -27,7 +27,7 @@ mod upstream;
 pub use accept::{AcceptError, Accepted, Hello, accept};
 pub use acme_names::AcmeNames;
 pub use automatic::AutomaticCertificates;
-pub(crate) use cache::{Cache, Loaded, write_private};
+pub(crate) use cache::{Cache, Loaded};
 pub use certificate::{Algorithm, ServedCertificate};
 pub use challenges::Challenges;
 pub use entry::CertEntry;

@@ -11,10 +11,9 @@
 //! Keys that lie in memory alone (tmpfs, as Kubernetes mounts Secrets) are not written to a disk.
 
 use std::collections::HashMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
@@ -27,6 +26,7 @@ use registry_client::hex::to_hex;
 use serde::{Deserialize, Serialize};
 
 use super::resolver::Addresses;
+use crate::state_files::create_directory;
 
 /// Of what is written. What reads the next one reads this one as well, or a broken file takes a host
 /// off the air with an upgrade.
@@ -251,8 +251,7 @@ impl Keeper {
         let folder = &self.last_good.folder;
         if !folder.is_dir() {
             self.written.clear();
-            let parents = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-            parents?;
+            create_directory(folder)?;
         }
         // During an upgrade there are two processes for a while.
         let lock = File::create(folder.join("lock"))?;

@@ -10,10 +10,8 @@
 //! The first is vital: without it the routes in force would never change again.
 
 use std::collections::BTreeMap;
-use std::fs::DirBuilder;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -41,6 +39,7 @@ use super::tickets::TicketFeed;
 use super::vital::{Part, Vital};
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
+use crate::state_files::create_directory;
 
 /// How long a start waits for the first routes. With etcd out of reach and none known from before,
 /// the router serves what files say and is not ready.
@@ -296,8 +295,7 @@ impl Publish for IntoControl {
 
 /// For nobody else's eyes: it holds the secrets of session tickets.
 fn make_state(folder: &Path) -> Result<(), FollowError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|error| FollowError::State {
+    create_directory(folder).map_err(|error| FollowError::State {
         folder: folder.display().to_string(),
         error,
     })

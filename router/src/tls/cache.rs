@@ -4,19 +4,17 @@
 //! One file per name, mode 0600: a line with the name, then the private key and the chain in PEM.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
-use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use aws_lc_rs::digest::{SHA256, digest};
 use certificates::pem::read_key;
-use daemon::files::Replacement;
 use registry_client::hex::to_hex;
 
 use super::{AutomaticCertificates, ServedCertificate};
+use crate::state_files::{create_directory, write_private};
 
 /// A host name may have 253 characters, and a file name with its suffixes only 255.
 const LONGEST_STEM: usize = 200;
@@ -37,11 +35,7 @@ impl Cache {
     }
 
     pub(crate) fn create(&self) -> anyhow::Result<()> {
-        let created = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.0);
-        created.with_context(|| {
+        create_directory(&self.0).with_context(|| {
             let directory = self.0.display();
             format!("acme: cannot create {directory} (set `state` to a writable directory)")
         })
@@ -100,17 +94,4 @@ impl Loaded {
     pub(crate) fn not_after(&self) -> u64 {
         self.certificate.not_after().try_into().unwrap_or(0)
     }
-}
-
-/// Replaces a file atomically, with mode 0600. A missing directory is created with mode 0700.
-pub(crate) fn write_private(file: &Path, content: &[u8]) -> std::io::Result<()> {
-    if let Some(directory) = file.parent() {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)?;
-    }
-    let mut replacement = Replacement::begin(file, 0o600)?;
-    replacement.write_all(content)?;
-    replacement.finish()
 }

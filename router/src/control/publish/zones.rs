@@ -10,7 +10,7 @@ use registry::route::ExclusiveZones;
 use super::{Control, lock};
 use crate::route::RouteTarget;
 use crate::snapshot::Snapshot;
-use crate::tls::write_private;
+use crate::state_files::write_private;
 
 const FILE: &str = "withdrawn-routes.json";
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
