@@ -21,9 +21,9 @@ use crate::fleet::notices;
 use crate::model::clock;
 use crate::model::parameters::Parameters;
 use crate::model::record::{Cluster, OperationKind, OperationState, Phase};
-use crate::model::rejection::Rejection;
+use crate::model::rejection::{Rejection, UNKNOWN_INSTANCE};
 use crate::shared::Broker;
-use crate::transactions::instances::{self, Ids, UNKNOWN};
+use crate::transactions::instances::{self, Ids};
 
 pub(super) async fn provision(
     State(broker): State<Arc<Broker>>,
@@ -100,7 +100,7 @@ pub(super) async fn fetch(
 ) -> Result<Json<Value>, Rejection> {
     let mut transaction = broker.transaction();
     let cluster = instances::live(&mut transaction, &call.account.name, &call.instance_id).await?;
-    let cluster = cluster.ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?;
+    let cluster = cluster.ok_or_else(|| Rejection::NotFound(UNKNOWN_INSTANCE.to_owned()))?;
     if cluster.phase != Phase::Running {
         return Err(Rejection::NotFound(
             "the instance is not provisioned: see its last_operation".to_owned(),
@@ -131,7 +131,7 @@ pub(super) async fn restore_points(
     )
     .await?;
     let name = cluster
-        .ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?
+        .ok_or_else(|| Rejection::NotFound(UNKNOWN_INSTANCE.to_owned()))?
         .name;
     Ok(Json(
         json!({"restore_points": read_restore_points(broker, name).await?}),
@@ -166,7 +166,7 @@ pub(super) async fn last_operation(
         .transaction()
         .instance(&call.account.name, &call.instance_id)
         .await?;
-    let cluster = cluster.ok_or_else(|| call.query.missing(UNKNOWN))?;
+    let cluster = cluster.ok_or_else(|| call.query.missing(UNKNOWN_INSTANCE))?;
     let mut known = [&cluster.operation].into_iter().chain(&cluster.history);
     let operation = known.find(|it| call.query.operation.as_ref().is_none_or(|id| *id == it.id));
     let operation = operation.ok_or_else(|| {

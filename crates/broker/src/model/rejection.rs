@@ -1,5 +1,8 @@
 //! Why a request is not accepted.
 
+/// Also the response for another account's instance.
+pub(crate) const UNKNOWN_INSTANCE: &str = "there is no service instance with this ID";
+
 /// Why a request is not accepted. The text is for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
@@ -13,7 +16,7 @@ pub enum Rejection {
     #[error("{0}")]
     Gone(String),
     /// The instance to update or bind is deleted, never existed, or is another account's.
-    #[error("there is no service instance with this ID")]
+    #[error("{UNKNOWN_INSTANCE}")]
     NoInstance,
     /// The ID is in use with other attributes.
     #[error("{0}")]

@@ -5,7 +5,7 @@ use crate::decisions::orders::{self, Change, Order};
 use crate::model::clock;
 use crate::model::random;
 use crate::model::record::{Cluster, Phase};
-use crate::model::rejection::Rejection;
+use crate::model::rejection::{Rejection, UNKNOWN_INSTANCE};
 use crate::shared::Broker;
 use crate::storage::database::{Transaction, keys};
 use crate::storage::view;
@@ -155,7 +155,7 @@ pub(crate) async fn deprovision(
     loop {
         let mut transaction = broker.transaction();
         let before = live(&mut transaction, account, id).await?;
-        let before = before.ok_or_else(|| Rejection::Gone(UNKNOWN.to_owned()))?;
+        let before = before.ok_or_else(|| Rejection::Gone(UNKNOWN_INSTANCE.to_owned()))?;
         let mut cluster = before.clone();
         orders::delete(&mut cluster, clock::now());
         if commit(broker, transaction, Some(&before), &cluster).await? {
@@ -172,9 +172,6 @@ pub(crate) async fn refresh_for_reader(mut transaction: Transaction<'_>, cluster
         let _ = transaction.commit().await;
     }
 }
-
-/// Also the response for another account's instance.
-pub(crate) const UNKNOWN: &str = "there is no service instance with this ID";
 
 /// An account's cluster, unless it is deleted.
 pub(crate) async fn live(
