@@ -45,9 +45,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         plan.components(phase, view, seen);
     }
     // While flannel itself changes, leases are in flux: the next round looks at them.
-    let changes =
-        |step: &Step| matches!(&step.action, Action::Component(it, _) if it.name == "flannel");
-    let is_settled = !plan.steps[before..].iter().any(changes);
+    let is_settled = !plan.steps[before..].iter().any(changes_flannel);
     if let Some(leases) = leases
         && is_settled
         && view.spec.networks.backend == NetworkBackend::Vxlan
@@ -58,4 +56,21 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             plan.steps.push(step.alone());
         }
     }
+}
+
+/// Removes and returns the steps that move a host's pod network to its new address, so that they can follow its drain.
+/// Its pods are unreachable while flannel restarts. If the old address is gone, they already are, and the steps stay.
+pub(super) fn take_move(view: &View<'_>, host: &str, plan: &mut Plan) -> Vec<Step> {
+    if !view.between_addresses().any(|it| it.name == host) {
+        return Vec::new();
+    }
+    let moves = |step: &mut Step| {
+        let moves_subnet = matches!(step.action, Action::Etcd(etcd::Change::Subnet { .. }));
+        step.host == host && (moves_subnet || changes_flannel(step))
+    };
+    plan.steps.extract_if(.., moves).collect()
+}
+
+fn changes_flannel(step: &Step) -> bool {
+    matches!(&step.action, Action::Component(it, _) if it.name == "flannel")
 }

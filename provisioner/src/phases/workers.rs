@@ -6,7 +6,7 @@ use agent::call::Call;
 use agent::storage::jobs::Job;
 
 use super::Phase;
-use super::{network_policy, nodes};
+use super::{network, network_policy, nodes};
 use crate::model::plan::{Action, Change, Plan, Seen, Step, View, difference};
 use crate::model::render::{images, ingress_certificate};
 use crate::model::stack::Stack;
@@ -46,7 +46,7 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.workers() {
         let Some(node) = node(&seen) else { continue };
         plan_repairs(phase, view, seen, plan);
-        let first = plan.steps.len();
+        let mut first = plan.steps.len();
         plan.components(phase, view, seen);
         let restarts = plan.steps[first..].iter().any(restarts_kubelet);
         let changes_runtime = plan.steps[first..].iter().any(restarts_runtime);
@@ -59,11 +59,21 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             .filter(takes_pods)
             .any(|it| it.host.name != *host);
         let reason = reason_to_leave(view, seen, node).filter(|_| others && restarts);
+        let is_drained = reason.is_some() || node.vacated;
+        if is_drained {
+            let moves = network::take_move(view, host, plan);
+            first -= moves.len();
+            let moves = moves.into_iter().map(|step| Step {
+                phase: phase.name,
+                ..step
+            });
+            plan.steps.splice(first..first, moves);
+        }
         if let Some(reason) = reason.filter(|_| !node.vacated) {
             let leaves = nodes::leaving_step(phase, view, host, reason);
             plan.steps.insert(first, leaves);
         }
-        if reason.is_some() || node.vacated {
+        if is_drained {
             plan.steps.push(nodes::return_step(phase, host));
         } else if restarts {
             let (what, reason) = (

@@ -1,6 +1,7 @@
 //! From whatever state hosts are in, planning and doing leads to what the file says, and no step on the way does harm.
 
 mod addons;
+mod addresses;
 mod etcd;
 mod harmless;
 mod hostile;

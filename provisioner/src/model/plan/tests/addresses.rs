@@ -1,0 +1,70 @@
+//! The order of steps when workers get new addresses.
+
+use std::net::IpAddr;
+
+use super::settle;
+use super::world::{World, spec};
+use crate::model::state::etcd::Lease;
+use crate::planning::planner;
+
+/// The steps that interrupt pods or take them away, when both workers move.
+fn steps(keeps_old_addresses: bool) -> Vec<String> {
+    let mut world = World::default();
+    settle(&mut world, &[1], &[11, 12]).unwrap();
+    let mut spec = spec(&[1], &[11, 12]);
+    let old = Vec::from_iter(spec.workers.iter().map(|it| it.address));
+    for (worker, last) in spec.workers.iter_mut().zip([111, 112]) {
+        worker.address = IpAddr::from([10, 0, 7, last]);
+    }
+    let addresses = if keeps_old_addresses {
+        old.clone()
+    } else {
+        Vec::new()
+    };
+    world.tamper = Box::new(move |_, facts| facts.machine.addresses.clone_from(&addresses));
+    let plan = world.look(&spec, |view| {
+        let lease = |address| Lease {
+            gateway: String::new(),
+            address,
+            mac: String::new(),
+        };
+        view.cluster.etcd.leases = Some(old.into_iter().map(lease).collect());
+        planner::plan(view)
+    });
+    let lines = plan
+        .steps
+        .iter()
+        .map(|it| format!("{}: {}", it.host, it.what));
+    lines
+        .filter(|line| {
+            ["cordon", "subnet", "flannel"]
+                .iter()
+                .any(|it| line.contains(it))
+        })
+        .collect()
+}
+
+#[test]
+fn a_worker_is_drained_before_its_pod_network_moves() {
+    let turn = |host| {
+        [
+            "cordon and drain the node",
+            "move its pod subnet to the new address",
+            "update flannel",
+            "uncordon the node",
+        ]
+        .map(|what| format!("{host}: {what}"))
+    };
+    assert_eq!(steps(true), [turn("h11"), turn("h12")].concat());
+}
+
+/// Evicted pods could not become ready on a worker that is cut off.
+#[test]
+fn the_pod_network_is_repaired_first_if_the_old_addresses_are_gone() {
+    let steps = steps(false);
+    assert!(
+        steps[..4].iter().all(|it| !it.contains("cordon")),
+        "{steps:?}"
+    );
+    assert_eq!(steps.len(), 8);
+}
