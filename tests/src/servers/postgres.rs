@@ -15,8 +15,8 @@ use crate::process::Process;
 use crate::tool::Tool;
 use crate::{folder, wait};
 
-/// PostgreSQL does not run as root.
-const AS_USER: [&str; 2] = ["--map-user=1000", "--map-group=1000"];
+/// PostgreSQL does not run as root, and needs a user that exists on every machine.
+const AS_USER: [&str; 2] = ["--map-user=nobody", "--map-group=nogroup"];
 
 /// The path of one of its programs, such as `psql`.
 ///
@@ -44,7 +44,12 @@ pub fn start(
     let data = directory.join(name);
     Tool::new("unshare")
         .args(AS_USER)
-        .args([&program("initdb")?, "--no-sync", "--username=postgres"])
+        .args([
+            &program("initdb")?,
+            "--no-sync",
+            "--no-locale",
+            "--username=postgres",
+        ])
         .args([&data])
         .succeed()?;
     leaf.write(&data, "server")?;
