@@ -75,6 +75,7 @@ in_bare_root() {
     mount -t tmpfs -o mode=755 tmpfs "$new/run"
     # Devices are made, never bound: a chmod in there would reach the machine's.
     mount -t tmpfs -o mode=755 tmpfs "$new/dev"
+    mkdir "$new/dev/net"
     while read -r node major minor; do
         mknod -m 666 "$new/dev/$node" c "$major" "$minor"
     done <<'NODES'
@@ -84,6 +85,7 @@ full 1 7
 random 1 8
 urandom 1 9
 tty 5 0
+net/tun 10 200
 NODES
     mkdir "$new/dev/pts" "$new/dev/shm" "$new/machine"
     mount -t devpts -o newinstance,ptmxmode=666,mode=620,gid=5 devpts "$new/dev/pts"
