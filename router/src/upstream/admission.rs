@@ -141,11 +141,13 @@ impl Gate {
     ) -> Result<(), Limit> {
         let shortage = || self.shortage(connects, settings);
         let queue = &self.account.queues[usize::from(connects)];
+        let on_arrival = shortage();
         let mut turn = pin!(queue.wait(|| shortage().is_none()));
         if timeout(NOTICEABLE_WAIT, &mut turn).await.is_ok() {
             return Ok(());
         }
-        if let Some(limit) = shortage() {
+        // There may be room right now, which an earlier request is about to take.
+        if let Some(limit) = shortage().or(on_arrival) {
             self.slow(limit);
         }
         let _ = timeout(settings.timeouts.body_idle, turn).await;

@@ -15,7 +15,7 @@ use super::{ConnectError, Lease, Pools, Reuse, Tried, Verdict};
 use crate::control::Control;
 use crate::control::tests::Files;
 use crate::host::Host;
-use crate::limits::Budget;
+use crate::limits::{Budget, Limit, Shared};
 use crate::observe::metrics::Metrics;
 use crate::settings::Settings;
 use crate::timers::Timers;
@@ -335,4 +335,26 @@ async fn an_endpoint_that_timed_out_is_not_retried_with_those_that_refused() {
     assert!(tried.forget_retryable());
     assert!(tried.has(&silent) && !tried.has(&refusing));
     assert!(!tried.forget_retryable());
+}
+
+#[tokio::test]
+async fn a_long_wait_is_reported_even_if_there_is_room_for_a_moment() {
+    let scene = Scene::new();
+    let upstream = scene.announce(&["127.0.0.1:9".parse().unwrap()]);
+    let gate = scene.pools.gate(&upstream);
+    let _slow_transfer = gate.account.claim(Shared::Starting, 1);
+    let held = Vec::from_iter(std::iter::from_fn(|| {
+        gate.spare_descriptor(&scene.settings)
+    }));
+    tokio::select! {
+        biased;
+        // An earlier request that has not looked again yet.
+        () = gate.account.queues[1].wait(|| false) => unreachable!(),
+        _ = gate.wait_for_room(true, &scene.settings) => unreachable!(),
+        () = async {
+            drop(held);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        } => {}
+    }
+    assert_eq!(upstream.owner.slowed(Limit::ConnectionShare), 1);
 }
