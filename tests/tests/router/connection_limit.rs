@@ -8,11 +8,12 @@ use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
 use harness::wait;
 
-use crate::every_protocol::{edge_for_all, for_every_protocol, url};
-use crate::tenant_limits::{get, watch};
+use crate::every_protocol::{edge_for_all, fetch, for_every_protocol, url};
+use crate::tenant_limits::watch;
 
 for_every_protocol! {
     an_idle_client_makes_room_for_a_newcomer_and_a_busy_one_does_not,
+    without_an_idle_connection_a_newcomer_is_rejected_and_the_router_is_not_ready,
 }
 
 const OPEN: &str = "router_connections_open{";
@@ -102,14 +103,23 @@ fn an_idle_client_makes_room_for_a_newcomer_and_a_busy_one_does_not(version: Ver
     router.wait_for_metric(OPEN, 0).unwrap();
 }
 
-#[test]
-fn without_an_idle_connection_a_newcomer_is_rejected_and_the_router_is_not_ready() {
+fn without_an_idle_connection_a_newcomer_is_rejected_and_the_router_is_not_ready(version: Version) {
     let (edge, _backend, router) = start("limit-busy");
-    let mut watches = vec![watch(&edge, HOST).unwrap(), watch(&edge, HOST).unwrap()];
-    assert_eq!(
-        Connection::plain(edge.https[0]).unwrap().rest().unwrap(),
-        b""
-    );
+    let watch = || {
+        edge.client(version, HOST)
+            .unwrap()
+            .download(&url("/watch"))
+            .unwrap()
+    };
+    let mut watches = vec![watch(), watch()];
+    if version == Version::H3 {
+        assert!(edge.client(version, HOST).is_err());
+    } else {
+        assert_eq!(
+            Connection::plain(edge.https[0]).unwrap().rest().unwrap(),
+            b""
+        );
+    }
     assert_eq!(
         router
             .metric("router_connections_over_limit_total ")
@@ -126,7 +136,7 @@ fn without_an_idle_connection_a_newcomer_is_rejected_and_the_router_is_not_ready
     );
     watches.pop();
     wait::until_true("the router to be ready", || status("/readyz") == 200).unwrap();
-    assert_eq!(get(&edge, HOST).status, 200);
+    assert_eq!(fetch(&edge, version, HOST).status(), 200);
 }
 
 #[test]

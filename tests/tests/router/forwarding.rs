@@ -56,6 +56,14 @@ fn fields(pairs: &[(&str, &str)]) -> HeaderMap {
     pairs.iter().map(parse).collect()
 }
 
+/// As [`fields`], in the syntax of HTTP/1.1.
+fn lines(pairs: &[(&str, &str)]) -> String {
+    pairs
+        .iter()
+        .map(|(name, value)| format!("{name}: {value}\r\n"))
+        .collect()
+}
+
 #[test]
 fn a_request_is_forwarded_once_and_byte_for_byte() {
     let (edge, backend) = edge("forward-exact");
@@ -168,6 +176,12 @@ fn hop_by_hop_fields_of_an_answer_end_here_too(version: Version) {
 const OWN: &str = "127.0.0.1";
 
 fn get_with(edge: &Edge, version: Version, headers: &[(&str, &str)]) {
+    if version == Version::H1 {
+        // hyper would send the names in lower case.
+        let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n{}\r\n", lines(headers));
+        edge.connect(HOST).unwrap().exchange(request).unwrap();
+        return;
+    }
     let mut request = get("/");
     *request.headers_mut() = fields(headers);
     let mut client = edge.client(version, HOST).unwrap();
@@ -178,12 +192,12 @@ fn where_a_request_came_from_is_said_by_us(version: Version) {
     let (edge, backend) = edge("forward-from");
     let _router = edge.start().unwrap();
     let spoofed = [
-        ("x-forwarded-for", "6.6.6.6"),
-        ("x-forwarded-proto", "gopher"),
-        ("x-forwarded-host", "evil.example"),
-        ("x-forwarded-port", "1"),
-        ("forwarded", "for=6.6.6.6;host=evil.example"),
-        ("x-real-ip", "6.6.6.6"),
+        ("X-Forwarded-For", "6.6.6.6"),
+        ("X-Forwarded-Proto", "gopher"),
+        ("X-Forwarded-Host", "evil.example"),
+        ("X-Forwarded-Port", "1"),
+        ("Forwarded", "for=6.6.6.6;host=evil.example"),
+        ("X-Real-IP", "6.6.6.6"),
     ];
     get_with(&edge, version, &spoofed);
     let recorded = backend.text();
@@ -215,11 +229,11 @@ fn a_trusted_proxy_is_believed_and_added_to(version: Version) {
     edge.more = "trusted_proxies: [\"127.0.0.0/8\"]\n".into();
     let _router = edge.start().unwrap();
     let trusted = [
-        ("x-forwarded-for", "192.0.2.7"),
-        ("x-forwarded-proto", "http"),
-        ("x-forwarded-host", "outer.example"),
-        ("x-forwarded-port", "81"),
-        ("forwarded", "for=192.0.2.7"),
+        ("X-Forwarded-For", "192.0.2.7"),
+        ("X-Forwarded-Proto", "http"),
+        ("X-Forwarded-Host", "outer.example"),
+        ("X-Forwarded-Port", "81"),
+        ("Forwarded", "for=192.0.2.7"),
     ];
     get_with(&edge, version, &trusted);
     let recorded = backend.text();
@@ -264,7 +278,9 @@ fn a_client_may_wait_for_100_continue(version: Version) {
         .unwrap();
     assert_eq!(pending.interim().unwrap().status(), 100);
     writer.finish("hello");
-    assert_eq!(pending.response().unwrap().body(), "ok");
+    let response = pending.response().unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.body(), "ok");
     assert!(backend.text().ends_with("\r\n\r\nhello"));
 
     let (_writer, content) = uploader();
@@ -286,7 +302,9 @@ fn early_hints_and_other_interim_answers_pass(version: Version) {
     let hints = pending.interim().unwrap();
     assert_eq!(hints.status(), 103);
     assert_eq!(hints.headers()["link"], "</a.css>");
-    assert_eq!(pending.response().unwrap().body(), "ok");
+    let response = pending.response().unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.body(), "ok");
 }
 
 fn chunks_and_trailers_pass_both_ways(version: Version) {
@@ -353,6 +371,22 @@ fn chunk_extensions_and_padded_chunk_sizes_are_accepted() {
     );
 }
 
+#[test]
+fn a_trailer_keeps_the_case_of_its_name() {
+    let edge = edge_for_all("forward-trailer-case");
+    let backend = Backend::start(edge.port(9001), |conversation| {
+        conversation.through(b": up\r\n\r\n")?;
+        conversation.send(OK)
+    })
+    .unwrap();
+    let _router = edge.start().unwrap();
+    let request = format!(
+        "POST / HTTP/1.1\r\nHost: {HOST}\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\nX-Sum: up\r\n\r\n"
+    );
+    edge.connect(HOST).unwrap().exchange(request).unwrap();
+    assert_eq!(backend.count("X-Sum: up\r\n\r\n"), 1);
+}
+
 fn trailers_cannot_bring_what_belongs_into_a_head(version: Version) {
     let (edge, backend) = edge("forward-trailers");
     let _router = edge.start().unwrap();
@@ -366,11 +400,7 @@ fn trailers_cannot_bring_what_belongs_into_a_head(version: Version) {
     for trailers in evil.chunks(1).chain([&evil[..]]) {
         if version == Version::H1 {
             // hyper does not send such trailers.
-            let lines = String::from_iter(
-                trailers
-                    .iter()
-                    .map(|(name, value)| format!("{name}: {value}\r\n")),
-            );
+            let lines = lines(trailers);
             let _ = edge.connect(HOST).unwrap().exchange(format!(
                 "POST / HTTP/1.1\r\nHost: {HOST}\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n{lines}\r\n"
             ));

@@ -124,6 +124,60 @@ fn h2load_fails_at_neither_tenant_over_http2_upstreams() {
     }
 }
 
+/// Checks large bodies in both directions with curl, by bytes.
+fn large_bodies(tenants: &Tenants) {
+    let Tenants { edge, acme, globex } = tenants;
+    let upload = edge.folder().join("upload.bin");
+    std::fs::write(&upload, pattern(LARGE)).unwrap();
+    let download = edge.folder().join("download.bin");
+    for (host, nginx) in [(ACME, acme), (GLOBEX, globex)] {
+        for version in ["--http2", "--http1.1"] {
+            let mut arguments = edge.curl(host).unwrap();
+            arguments.extend(
+                [
+                    version,
+                    "--fail",
+                    "--output",
+                    &download.to_string_lossy(),
+                    "--write-out",
+                    "%{http_version}",
+                ]
+                .map(str::to_owned),
+            );
+            for (path, size) in [("/files/medium", MEDIUM), ("/files/large", LARGE)] {
+                let mut arguments = arguments.clone();
+                arguments.push(format!("https://{host}{path}"));
+                let spoken = Tool::new("curl").args(arguments).succeed().unwrap();
+                assert_eq!(version.trim_start_matches("--http"), spoken);
+                assert!(
+                    std::fs::read(&download).unwrap() == pattern(size),
+                    "{host} {path} {version}"
+                );
+            }
+            let name = format!("{}.bin", version.trim_start_matches("--").replace('.', "-"));
+            arguments.extend([
+                "--upload-file".to_owned(),
+                upload.to_string_lossy().into_owned(),
+                format!("https://{host}/upload/{name}"),
+            ]);
+            Tool::new("curl").args(arguments).succeed().unwrap();
+            assert!(
+                nginx.uploaded(&name).unwrap() == pattern(LARGE),
+                "{host} {version}"
+            );
+        }
+    }
+}
+
+#[test]
+fn curl_moves_large_bodies_both_ways() {
+    for protocol in ["http1", "http2"] {
+        let tenants = tenants("curl-large", protocol);
+        let _router = tenants.edge.start().unwrap();
+        large_bodies(&tenants);
+    }
+}
+
 fn large_bodies_pass_both_ways(version: Version) {
     for protocol in ["http1", "http2"] {
         let Tenants { edge, acme, globex } = &tenants("large", protocol);
