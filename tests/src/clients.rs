@@ -9,5 +9,6 @@ pub mod http2;
 pub mod http2_crowd;
 pub mod http3;
 pub mod load;
+mod message;
 pub mod session;
 pub mod websocket;

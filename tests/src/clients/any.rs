@@ -2,13 +2,11 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::mpsc::Sender;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, Request, Response};
-use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Body as _;
 use hyper::client::conn::http1;
@@ -19,6 +17,8 @@ use tokio_rustls::TlsConnector;
 use super::http1::TlsClient;
 use super::http2::{self, H2Connection};
 use super::http3::{self, H3Connection, Quic};
+pub use super::message::Body;
+use super::message::Interim;
 use crate::ca::Ca;
 
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -49,13 +49,6 @@ impl Version {
         TlsClient::new(ca, &[alpn])
     }
 }
-
-/// A request or response body.
-pub type Body = UnsyncBoxBody<Bytes, anyhow::Error>;
-
-/// A request extension that receives the interim (1xx) responses.
-#[derive(Clone, Debug)]
-pub struct Interim(pub Sender<Response<()>>);
 
 /// A response extension with the trailers of a body that was read to its end.
 #[derive(Clone, Debug)]
@@ -132,7 +125,7 @@ impl Client {
     /// Starts a request with an absolute URL. HTTP/1.1 first waits for the previous one to end.
     ///
     /// # Errors
-    /// If the connection has ended.
+    /// If the connection is closed.
     pub async fn start(&mut self, mut request: Request<Body>) -> Result<ResponseFuture> {
         if let Some(length @ 1..) = request.body().size_hint().exact() {
             let header = request.headers_mut().entry(CONTENT_LENGTH);

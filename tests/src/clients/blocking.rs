@@ -16,8 +16,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 
-use super::any::{self, Body, Interim, body};
+use super::any::{self, Body, body};
 use super::http1::TlsClient;
+use super::message::Interim;
 use crate::wait::PATIENCE;
 
 /// Drives all connections, also between calls.
@@ -76,7 +77,7 @@ impl Client {
     /// Starts a request with an absolute URL.
     ///
     /// # Errors
-    /// If the connection has ended.
+    /// If the connection is closed.
     pub fn start(&mut self, mut request: Request<Body>) -> Result<Pending> {
         let (sender, interim) = mpsc::channel();
         request.extensions_mut().insert(Interim(sender));

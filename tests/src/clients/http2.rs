@@ -18,8 +18,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
-use crate::clients::any::{Body, Interim};
 use crate::clients::http1::TlsClient;
+use crate::clients::message::{Body, Interim};
 
 /// An open connection.
 #[derive(Debug)]
@@ -175,22 +175,16 @@ impl H2Connection {
 /// # Errors
 /// If the stream ends early.
 pub async fn read(response: ResponseFuture) -> Result<H2Response> {
-    let (head, mut stream) = response
+    let (head, stream) = response
         .await
         .context("read the head of an answer")?
         .into_parts();
-    let mut body = Vec::new();
-    while let Some(chunk) = stream.data().await {
-        let chunk = chunk?;
-        stream.flow_control().release_capacity(chunk.len())?;
-        body.extend_from_slice(&chunk);
-    }
-    let trailers = stream.trailers().await?;
+    let body = H2Body(stream).collect().await?;
     Ok(H2Response {
         status: head.status.as_u16(),
         headers: head.headers,
-        body,
-        trailers,
+        trailers: body.trailers().cloned(),
+        body: body.to_bytes().into(),
     })
 }
 
@@ -207,7 +201,7 @@ async fn upload(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<()> {
             while stream.capacity() == 0 {
                 poll_fn(|cx| stream.poll_capacity(cx))
                     .await
-                    .context("the stream has ended")??;
+                    .context("the stream is closed")??;
             }
             stream.send_data(data.split_to(stream.capacity().min(data.len())), false)?;
         }

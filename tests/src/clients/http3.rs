@@ -17,8 +17,8 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint, TransportConfig};
 use tokio::task::JoinHandle;
 
-use super::any::Interim;
 use super::http1::TlsClient;
+use super::message::Interim;
 
 /// A QUIC connection on a socket of its own, without HTTP.
 #[derive(Clone, Debug)]

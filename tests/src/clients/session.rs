@@ -59,7 +59,7 @@ impl Session {
         else {
             unreachable!("both are piped until the drop");
         };
-        writeln!(input, "{}", (self.request)(text)).context("the session has ended")?;
+        writeln!(input, "{}", (self.request)(text)).context("the session is closed")?;
         let mut reply = String::new();
         BufReader::new(output).read_line(&mut reply)?;
         ensure!(reply.trim() == text, "the session replied \"{reply:.80}\"");

@@ -6,7 +6,7 @@ use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
 use harness::wait;
 
-use crate::every_protocol::for_every_protocol;
+use crate::every_protocol::{edge_for_all, for_every_protocol};
 
 for_every_protocol! {
     every_request_is_checked_against_the_current_list,
@@ -21,9 +21,8 @@ fn allow(edge: &Edge, range: &str) {
 }
 
 fn every_request_is_checked_against_the_current_list(version: Version) {
-    let mut edge = Edge::with_backend("allow", 9001).unwrap();
+    let mut edge = edge_for_all("allow");
     edge.more = "trusted_proxies: [127.0.0.0/8]\n".into();
-    edge.http3 = true;
     allow(&edge, "127.0.0.0/8");
     let backend = Backend::answering(edge.port(9001), OK).unwrap();
     let mut router = edge.start().unwrap();

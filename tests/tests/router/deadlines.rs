@@ -10,7 +10,7 @@ use harness::clients::http2::{self, H2Connection};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::{Backend, OK};
 
-use crate::every_protocol::for_every_protocol;
+use crate::every_protocol::{edge_for_all, for_every_protocol};
 
 for_every_protocol! {
     an_answer_that_moves_outlives_every_deadline,
@@ -24,9 +24,8 @@ const SHORT: &str = "timeouts: {response_head: 2s, body_idle: 2s, client_idle: 2
 
 /// An edge with short deadlines, whose backend answers byte by byte for twice as long, or never.
 fn edge(label: &str) -> (Edge, Backend) {
-    let mut edge = Edge::with_backend(label, 9001).unwrap();
+    let mut edge = edge_for_all(label);
     edge.more.push_str(SHORT);
-    edge.http3 = true;
     let backend = Backend::start(edge.port(9001), |client| {
         while let Some(head) = client.head()? {
             if head.windows(7).any(|part| part == b" /never") {

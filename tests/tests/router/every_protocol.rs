@@ -12,48 +12,34 @@ use harness::servers::backend::{Backend, OK};
 use harness::wait;
 use http::{Request, Response};
 
+/// Turns a function that takes a [`Version`] into a module with one test for each of these versions.
+macro_rules! for_versions {
+    ($name:ident: $($test:ident = $version:ident),+) => {
+        mod $name {
+            $(
+                #[test]
+                fn $test() {
+                    super::$name(harness::clients::any::Version::$version);
+                }
+            )+
+        }
+    };
+}
+pub(crate) use for_versions;
+
 /// Turns each function that takes a [`Version`] into three tests.
 macro_rules! for_every_protocol {
-    ($($name:ident),+ $(,)?) => {$(
-        mod $name {
-            use harness::clients::any::Version;
-
-            #[test]
-            fn h1() {
-                super::$name(Version::H1);
-            }
-
-            #[test]
-            fn h2() {
-                super::$name(Version::H2);
-            }
-
-            #[test]
-            fn h3() {
-                super::$name(Version::H3);
-            }
-        }
-    )+};
+    ($($name:ident),+ $(,)?) => {
+        $($crate::every_protocol::for_versions!($name: h1 = H1, h2 = H2, h3 = H3);)+
+    };
 }
 pub(crate) use for_every_protocol;
 
 /// The same for what needs streams: two tests, without HTTP/1.1.
 macro_rules! for_multiplexed_protocols {
-    ($($name:ident),+ $(,)?) => {$(
-        mod $name {
-            use harness::clients::any::Version;
-
-            #[test]
-            fn h2() {
-                super::$name(Version::H2);
-            }
-
-            #[test]
-            fn h3() {
-                super::$name(Version::H3);
-            }
-        }
-    )+};
+    ($($name:ident),+ $(,)?) => {
+        $($crate::every_protocol::for_versions!($name: h2 = H2, h3 = H3);)+
+    };
 }
 pub(crate) use for_multiplexed_protocols;
 

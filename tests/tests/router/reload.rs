@@ -416,9 +416,8 @@ fn an_answer_that_begins_during_a_drain_says_close() {
 }
 
 fn a_drain_ends_at_its_deadline(version: Version) {
-    let mut edge = Edge::with_backend("drain-deadline", 9001).unwrap();
+    let mut edge = edge_for_all("drain-deadline");
     edge.more = "timeouts:\n  drain: 1s\n".into();
-    edge.http3 = true;
     // Nobody ever tells it to go on.
     let (_go_on, _backend) = gated(&edge);
     let mut router = edge.start().unwrap();
@@ -433,8 +432,7 @@ fn a_drain_ends_at_its_deadline(version: Version) {
 }
 
 fn a_download_outlasts_a_reload_and_a_drain(version: Version) {
-    let mut edge = Edge::with_backend("drain-download", 9001).unwrap();
-    edge.http3 = true;
+    let edge = edge_for_all("drain-download");
     let (go_on, _backend) = gated(&edge);
     let mut router = edge.start().unwrap();
     let _idle = edge.client(version, HOST).unwrap();

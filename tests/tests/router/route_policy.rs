@@ -12,6 +12,8 @@ use harness::servers::http2::Http2Backend;
 use harness::{folder, wait};
 use http::{Request, Response};
 
+use crate::every_protocol::edge_for_all;
+
 const OVER_HTTP2: &str = "h2.acme.example.org";
 /// The client's version, and the host, which selects the endpoint's version.
 type Path = (Version, &'static str);
@@ -44,10 +46,9 @@ fn write_routes(edge: &Edge, port: u16, options: &str) {
 
 impl Site {
     fn start(settings: &str, options: &str) -> Self {
-        let mut edge = Edge::with_backend("route-policy", 9001).unwrap();
+        let mut edge = edge_for_all("route-policy");
         edge.more = settings.into();
         edge.workers = 2;
-        edge.http3 = true;
         write_routes(&edge, 9001, options);
         folder::write(&edge.folder().join("page.html"), "first").unwrap();
         let one = Backend::start(edge.port(9001), |it| {

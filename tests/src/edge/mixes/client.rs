@@ -22,7 +22,7 @@ use super::model::{Exchange, Flow, Kind, Mix, Protocol, Route, SCRIPT, Visitor};
 use super::payload::{Outgoing, Payload, Received};
 use super::stall::{Stall, StallingStream};
 use crate::ca::Ca;
-use crate::clients::any::is_unprocessed;
+use crate::clients::any::{Version, is_unprocessed};
 use crate::clients::http1::TlsClient;
 use crate::clients::http3::{H3Connection, Quic};
 
@@ -36,10 +36,10 @@ pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca, has_http3: bool) 
         if let (Protocol::Http3 { stream_window }, false) = (visitor.protocol, has_http3) {
             visitor.protocol = Protocol::Http2 { stream_window };
         }
-        let alpn = match visitor.protocol {
-            Protocol::Http1 => "http/1.1",
-            Protocol::Http2 { .. } => "h2",
-            Protocol::Http3 { .. } => "h3",
+        let version = match visitor.protocol {
+            Protocol::Http1 => Version::H1,
+            Protocol::Http2 { .. } => Version::H2,
+            Protocol::Http3 { .. } => Version::H3,
         };
         let client = Client {
             proxy: (
@@ -49,7 +49,7 @@ pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca, has_http3: bool) 
                 .into(),
             route: visitor.route,
             host: visitor.route.host(visitor.tenant),
-            tls: TlsClient::new(ca, &[alpn]),
+            tls: version.tls(ca),
             stall: Stall::new(),
             protocol: visitor.protocol,
             expects_goaway: mix.upgrade_after.is_some(),
