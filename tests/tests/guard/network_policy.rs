@@ -139,9 +139,16 @@ fn open(network: &PodNetwork, ownership: Ownership) -> PodTable {
 }
 
 #[test]
-fn the_kernel_agrees_with_the_reference_across_updates_and_restarts() {
+fn the_kernel_agrees_with_the_reference_across_updates_restarts_and_upgrades() {
     let (network, mut random, mut allowed) = (PodNetwork::new().unwrap(), Random(7), 0);
-    for _ in 0..6 {
+    // After an upgrade, the table lacks each base chain that the earlier release did not have.
+    let restarts: [&[&str]; 6] = [&[], &[], &["s0"], &["forward"], &["s0", "forward"], &[]];
+    for missing_chains in restarts {
+        for chain in missing_chains {
+            network
+                .nft(&format!("delete chain inet nodeguard-pods {chain}"))
+                .unwrap();
+        }
         let mut table = open(&network, Ownership::IfPersistent);
         for _ in 0..10 {
             let cluster = random.cluster();
@@ -205,25 +212,6 @@ fn a_policy_applies_to_the_nodes_own_connections_only_through_a_node_port() {
             .map(passes),
             expected
         );
-    }
-}
-
-/// An older release leaves such a table.
-#[test]
-fn a_table_that_lacks_a_base_chain_is_taken_over() {
-    let (network, mut random) = (PodNetwork::new().unwrap(), Random(9));
-    let cluster = random.cluster();
-    let trees = compile(&cluster).unwrap();
-    for chain in ["s0", "forward"] {
-        let mut previous = open(&network, Ownership::IfPersistent);
-        previous.apply(&trees).unwrap();
-        drop(previous);
-        network
-            .nft(&format!("delete chain inet nodeguard-pods {chain}"))
-            .unwrap();
-        let mut table = open(&network, Ownership::IfPersistent);
-        table.apply(&trees).unwrap();
-        compare(&network, &cluster, &mut random);
     }
 }
 
