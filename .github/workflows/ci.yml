@@ -28,6 +28,8 @@ jobs:
       - &checkout
         uses: actions/checkout@v5
         with:
+          # Scenarios build earlier releases from the history.
+          fetch-depth: 0
           persist-credentials: false
       - &trust
         name: Let root use the runner's checkout
@@ -63,11 +65,7 @@ jobs:
       matrix:
         scenario: ${{ fromJSON(needs.scenarios.outputs.names) }}
     steps:
-      # Some scenarios build earlier releases.
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
-          persist-credentials: false
+      - *checkout
       - *trust
       - run: ./x test long ${{ matrix.scenario }}
 

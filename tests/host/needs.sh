@@ -9,6 +9,9 @@ UNISOLATED_RELEASE=43e6068
 # The first release with `provisioner platform`.
 PLATFORM_RELEASE=9c1b885
 
+# The release that users upgrade from.
+last_release() { awk '/^[0-9a-f]/ { commit = $1 } END { print commit }' "$root/tests/released/releases.txt"; }
+
 # prepare NEEDS CARGO_ARGUMENT...: installs packages, then builds with these arguments while the rest is downloaded.
 prepare() {
     needs=$(echo "$1" | tr ' ' '\n' | sort -u | paste -sd ' ')
@@ -26,6 +29,7 @@ prepare() {
     case " $needs " in *' first-release '*) stage 'first release' build_first_release ;; esac
     case " $needs " in *' unisolated-release '*) stage 'release without isolation' build_release "$UNISOLATED_RELEASE" ;; esac
     case " $needs " in *' platform-release '*) stage 'released platform' build_release "$PLATFORM_RELEASE" provisioner-agent ;; esac
+    case " $needs " in *' last-release '*) stage 'last release' build_release "$(last_release)" provisioner-agent gatehouse ;; esac
     case " $needs " in *' debs '*) stage 'two versions of each package' build_packages_to_upgrade ;; esac
 }
 
@@ -111,7 +115,7 @@ build_first_release() {
     build_release "$FIRST_RELEASE"
 }
 
-# build_release COMMIT [BINARY]: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
+# build_release COMMIT [BINARY...]: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
 build_release() (
     release=$cache/release-$1 work=$target/release-$1
     [ ! -x "$release/provisioner" ] || return 0
@@ -123,8 +127,14 @@ build_release() (
     cp -a "$target/debug/.fingerprint" "$target/debug/build" "$work/debug" && cp -a "$target"/debug/deps/lib* "$work/debug/deps" || return
     # With today's date, or cargo would take this checkout's own crates for builds of these sources.
     git archive "$1" | tar --extract --touch --directory "$work/source" && cd "$work/source" || return
-    quick_cargo build --locked --bin provisioner --bin router --bin nodeguard ${2:+--bin "$2"} --test planes_agree --target-dir "$work" || return
-    for program in provisioner router nodeguard ${2-}; do
+    shift
+    set -- provisioner router nodeguard "$@"
+    # This checkout's profile replaces the release's, so that the libraries fit. The test gives them the same features.
+    sed -i '/^\[profile\.dev\]/,$d' Cargo.toml && sed -n '/^\[profile\.dev\]/,$p' "$root/Cargo.toml" >>Cargo.toml || return
+    export CARGO_INCREMENTAL=0
+    # shellcheck disable=SC2046 # a list of words
+    quick_cargo build --locked $(printf ' --bin %s' "$@") --test planes_agree --target-dir "$work" || return
+    for program; do
         strip -o "$release.partial/$program" "$work/debug/$program" || return
     done
     mv "$release.partial" "$release" && rm -rf "$work"

@@ -174,6 +174,27 @@ fn every_command_is_known() {
     assert!(count > 30, "{count}");
 }
 
+/// CI runs every tier but `long` and `drills`, and the checks of `day::short`.
+#[test]
+fn at_most_eight_tests_of_security_guarantees_are_outside_ci() {
+    let page = read("docs/reference/security.md");
+    let search = [
+        "-rhoP",
+        "--exclude-dir=day",
+        r"(?<=fn )\w+_\w+(?=\()",
+        "tests/tests/long",
+        "tests/tests/drills",
+    ];
+    let functions = Tool::new("grep")
+        .args(search)
+        .folder(&root())
+        .succeed()
+        .unwrap();
+    let is_cited = |name: &&str| page.contains(&format!("`{name}`"));
+    let outside = Vec::from_iter(functions.lines().filter(is_cited));
+    assert!(outside.len() <= 8, "{outside:#?}");
+}
+
 #[test]
 fn every_security_guarantee_names_a_test_that_exists() {
     let page = read("docs/reference/security.md");

@@ -1,8 +1,12 @@
-//! An ordinary day: clients on slow, distant and lossy lines use two tenants' clusters while the platform changes. No request
-//! may fail, and the access log must agree with the clients. Needs root.
+//! An ordinary day: clients on slow, distant and lossy lines use tenants' clusters while the platform changes. Each day
+//! starts from the last release, and upgrades it to this build. No request may fail, and the access log must agree with the
+//! clients. Needs root.
 
+mod full;
+mod isolation;
 mod losses;
 mod owners;
+mod release;
 mod score;
 mod sessions;
 mod shop;
@@ -10,12 +14,13 @@ mod short;
 mod visitor;
 mod web;
 
-use std::thread;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::Person;
 use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::on_demand::platform::Platform;
 use harness::hosts::line::{Line, Shape};
@@ -27,59 +32,10 @@ use self::visitor::{Client, Dns, Visitors};
 
 type Operation = fn(&mut Day) -> Result<()>;
 
-/// What happens, in this order. Each starts when every client has made progress since the one before.
-#[rustfmt::skip]
-const OPERATIONS: &[(&str, Operation)] = &[
-    ("acme deploys", |day| day.shops[ACME].deploy()),
-    ("globex deploys", |day| day.shops[GLOBEX].deploy()),
-    ("a setting reloads", |day| day.set("router.limits.head_fields", 120, Router::Stays)),
-    ("a setting needs a new process", |day| day.set("router.timeouts.client_keepalive", "40s", Router::IsReplaced)),
-    ("globex backs up its database", |day| day.back_up("globex")),
-    ("every secret is replaced", |day| day.platform.rotate()),
-    ("acme uses gatehouse", Day::use_client),
-    ("acme deploys again", |day| day.shops[ACME].deploy()),
-    ("globex switches the gateway on", |day| day.platform.update("globex", &json!({"gateway": true}), &day.office)),
-    ("the drain timeout passes", Day::outlast_drain),
-];
-
-/// Who uses which tenant, from where.
-const CLIENTS: &[Client] = &[
-    Client::new("chromium", ACME, DSL, web::browse),
-    Client::new("crowd", ACME, CITY, web::crowd),
-    Client::new("post", ACME, OFFICE, web::post).times(8),
-    Client::new("mobile-post", GLOBEX, MOBILE, web::post),
-    Client::new("http3", ACME, MOBILE, web::http3),
-    Client::new("upload", ACME, MOBILE, web::upload),
-    Client::new("download", ACME, OVERSEAS, web::download),
-    Client::new("mobile-download", GLOBEX, MOBILE, web::download_h2),
-    Client::new("events", GLOBEX, OVERSEAS, web::events).times(3),
-    Client::new("login", GLOBEX, OFFICE, web::log_in),
-    Client::new("websocket", ACME, MOBILE, web::websocket),
-    Client::new("grpc-stream", ACME, OVERSEAS, web::grpc_stream),
-    Client::new("grpc-call", ACME, OFFICE, web::grpc_call),
-    Client::new("kubectl-watch", ACME, OFFICE, owners::watch),
-    Client::new("kubectl-exec", GLOBEX, OFFICE, owners::exec),
-    Client::new("postgres", GLOBEX, OFFICE, owners::write_rows),
-    Client::new("psql", GLOBEX, OFFICE, sessions::psql),
-    Client::new("ssh", ACME, MOBILE, sessions::ssh),
-];
-
 const ACME: usize = 0;
-const GLOBEX: usize = 1;
-const POOL: [&str; 2] = ["host-1", "host-2"];
 
-const DSL: Shape = Shape::new(8_000, Duration::from_millis(30));
-/// A DSL line's rate for each visitor in the crowd.
-const CITY: Shape = Shape::new(web::CROWD as u64 * DSL.kbit_per_second, DSL.round_trip);
 const OFFICE: Shape = Shape::new(50_000, Duration::from_millis(20)).lossy(0.001, 1);
 const MOBILE: Shape = Shape::new(2_000, Duration::from_millis(80)).lossy(0.02, 2);
-const OVERSEAS: Shape = Shape::new(10_000, Duration::from_millis(200));
-
-#[test]
-fn no_visitor_loses_a_request() {
-    let bundle = Bundle::with_gateway().unwrap();
-    Day::start(&bundle).unwrap().run(CLIENTS, OPERATIONS);
-}
 
 /// What operations act on.
 struct Day {
@@ -87,7 +43,12 @@ struct Day {
     database: Database,
     /// Where the tenants use the broker from.
     office: Host,
-    lines: Vec<Line>,
+    /// The machine of each kind of client, behind its line.
+    lines: BTreeMap<&'static str, (Line, Host)>,
+    /// A user of the account `acme`, who logged in with the last release's client.
+    user: Person,
+    /// The bundle of this build that the day upgrades to.
+    bundle: Bundle,
     /// The prefix of the host names whose access log must have no failure. A destroyed host takes its log along.
     audited_hosts: Option<&'static str>,
     dns: Dns,
@@ -96,48 +57,44 @@ struct Day {
     setting_changed: Instant,
 }
 
-/// What a changed setting does to the router's process.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Router {
-    Stays,
-    IsReplaced,
-}
-
 impl Day {
-    fn start(bundle: &Bundle) -> Result<Self> {
-        let started = Instant::now();
-        // The default of a 4 GiB host. Test hosts share this machine's kernel, and see all its memory.
-        let router = json!({"limits": {"buffer_memory": "512MiB"}, "https": {"http3": true}, "tcp": {"pool": "20000-20999"}});
-        let mut platform = Platform::start("day", &["edge-1"], &POOL, bundle.folder(), router)?;
-        eprintln!("{:.0?}: the tenants order", started.elapsed());
-        let office = platform.site.fleet.network.host("office")?;
-        let lines = vec![Line::to(&office, OFFICE)?];
-        let shops = Shop::open_all(&platform, &["acme", "globex"], &office)?;
-        let database = Database::install(shops[GLOBEX].owner.clone())?;
-        sessions::expose_database(&database)?;
-        sessions::expose_ssh(&shops[ACME])?;
+    /// `database_shop` is the shop whose cluster gets the database.
+    fn start(
+        platform: Platform,
+        bundle: Bundle,
+        office: Host,
+        shops: Vec<Shop>,
+        database_shop: usize,
+    ) -> Result<Self> {
         Ok(Self {
-            database,
+            database: Database::install(shops[database_shop].owner.clone())?,
+            user: release::log_in(&platform, &shops[ACME], &office)?,
             shops,
             office,
-            lines,
+            lines: BTreeMap::new(),
+            bundle,
             audited_hosts: Some(""),
             dns: Dns::of(&platform),
             platform,
-            started,
-            setting_changed: started,
+            started: Instant::now(),
+            setting_changed: Instant::now(),
         })
     }
 
-    fn run(mut self, clients: &[Client], operations: &[(&'static str, Operation)]) {
-        let mut checks = Checks::default();
+    /// Runs the operations in order. Each starts when every client has made progress since the one before.
+    fn run(
+        &mut self,
+        checks: &mut Checks,
+        clients: &[Client],
+        operations: &[(&'static str, Operation)],
+    ) {
         let since = self.on_edge("date --utc +%FT%T.%6NZ").unwrap();
-        let visitors = Visitors::start(&mut self, clients).unwrap();
+        let visitors = Visitors::start(self, clients).unwrap();
         visitors.wait_for_progress().unwrap();
         for (name, operation) in operations {
             eprintln!("{:.0?}: {name}", self.started.elapsed());
             visitors.announce(name);
-            checks.run(|| operation(&mut self).expect(name));
+            checks.run(|| operation(self).expect(name));
             visitors.wait_for_progress().unwrap();
         }
         let scores = visitors.finish();
@@ -159,49 +116,21 @@ impl Day {
         self.database.check("the day").unwrap();
     }
 
-    /// A new host behind its own line.
-    fn connect(&mut self, name: &str, shape: Shape) -> Result<Host> {
+    /// Returns the host of this name, which is behind its own line.
+    fn connect(&mut self, name: &'static str, shape: Shape) -> Result<Host> {
+        if let Some((_, host)) = self.lines.get(name) {
+            return Ok(host.clone());
+        }
         let host = self.platform.site.fleet.network.host(name)?;
-        self.lines.push(Line::to(&host, shape)?);
+        self.lines
+            .insert(name, (Line::to(&host, shape)?, host.clone()));
         Ok(host)
-    }
-
-    fn set(&mut self, field: &str, value: impl Into<Value>, expected: Router) -> Result<()> {
-        const PID: &str = "systemctl show -P MainPID gatehouse-router";
-        let before = self.on_edge(PID)?;
-        self.platform.set(field, value)?;
-        self.setting_changed = Instant::now();
-        let found = if self.on_edge(PID)? == before {
-            Router::Stays
-        } else {
-            Router::IsReplaced
-        };
-        ensure!(
-            found == expected,
-            "router: {found:?}, expected {expected:?}"
-        );
-        Ok(())
-    }
-
-    /// A login through the router, kubectl with a token of its own, and an update.
-    fn use_client(&mut self) -> Result<()> {
-        let user = self.shops[ACME].owner.at_new_home("acme-home")?;
-        let account = self.platform.tenant("acme", &self.office);
-        account.log_in(&user, self.platform.front().host().v4)?;
-        let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; gatehouse logout";
-        user.shell(script).succeed().map(drop)
     }
 
     /// A full backup, and then an increment.
     fn back_up(&self, account: &'static str) -> Result<()> {
         let request = json!({"back_up_volumes": true});
         (0..2).try_for_each(|_| self.platform.update(account, &request, &self.office))
-    }
-
-    /// A replaced router must keep its streams for longer than a stopping one, whose `timeouts.drain` is 30 s.
-    fn outlast_drain(&mut self) -> Result<()> {
-        thread::sleep(Duration::from_secs(35).saturating_sub(self.setting_changed.elapsed()));
-        Ok(())
     }
 
     /// The requests that began after a time in the log's format. An earlier one may still be on its way to the journal.

@@ -1,4 +1,4 @@
-//! etcd survives a lost data directory and a full database, and trusts workers with flannel's subnets only. Needs root.
+//! etcd survives a lost data directory and a full database. Needs root.
 
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
@@ -8,7 +8,7 @@ use harness::cluster::wait;
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 
 /// Defines `root` and `flannel`: etcdctl with either certificate.
-const CLIENTS: &str = r#"
+pub(crate) const CLIENTS: &str = r#"
     as() { stem=$1; shift; /opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
         --cert="$stem.crt" --key="$stem.key" "$@"; }
     root() { as /etc/etcd/pki/root "$@"; }
@@ -18,29 +18,6 @@ const CLIENTS: &str = r#"
 fn shell(site: &Site, host: &str, script: &str) -> String {
     let script = format!("{CLIENTS}{script}");
     site.host(host).succeed(&["sh", "-ec", &script]).unwrap()
-}
-
-/// Every host's flanneld has the same permissions, so a master's stands for a worker's.
-fn flannel_is_confined(site: &Site) {
-    let write = r#"key=/coreos.com/network/config; value=$(flannel get --print-value-only $key)
-        ! flannel put $key "$value" 2>&1"#;
-    assert!(shell(site, "m1", write).contains("permission denied"));
-
-    let address = site.host("m1").host().v4;
-    let peer_port = |stem: &str| {
-        let script = format!(
-            "printf 'GET /version HTTP/1.0\\r\\n\\r\\n' | \
-             timeout 20 openssl s_client -quiet -connect {address}:2380 -cert {stem}.crt -key {stem}.key || :"
-        );
-        shell(site, "m1", &script).contains("etcdserver")
-    };
-    assert!(peer_port("/etc/etcd/pki/peer"));
-    assert!(!peer_port("/etc/flannel/etcd"));
-
-    let status = "cat /proc/$(systemctl show --property=MainPID --value flanneld)/status";
-    let status = shell(site, "m1", status);
-    assert!(!status.contains("\nUid:\t0\t"), "{status}");
-    assert!(status.contains("CapBnd:\t0000000000003000"), "{status}");
 }
 
 /// The founder loses its log while all members are stopped, and has old data directories already.
@@ -89,7 +66,6 @@ fn etcd_survives_lost_data_and_a_full_database() {
     site.kubectl("m1", &["create", "configmap", "kept"])
         .unwrap();
     let mut checks = Checks::default();
-    checks.run(|| flannel_is_confined(&site));
     checks.run(|| the_founder_rejoins(&site));
     checks.run(|| a_full_database_is_reported_and_recovered(&site));
 }

@@ -40,7 +40,10 @@ fn routers_reach(site: &Site, port: u16) -> bool {
 
 fn migrate(site: &mut Site, person: &Person) {
     apply_without_loss(site, person, "audit-the-firewall", "");
-    assert_eq!(site.neighbour_reaches("w1").unwrap(), ["NodePort"]);
+    assert_eq!(
+        site.neighbour_reaches("m1", "shop", "w1").unwrap(),
+        ["NodePort"]
+    );
     let status = run(site, "status", 0);
     let audited = format!(
         "w1 would drop tcp {} from {}",
@@ -57,7 +60,7 @@ fn migrate(site: &mut Site, person: &Person) {
         "enforce-the-firewall",
         "firewall: {mode: enforce}\n",
     );
-    assert_eq!(site.neighbour_reaches("w1").unwrap(), [""; 0]);
+    assert_eq!(site.neighbour_reaches("m1", "shop", "w1").unwrap(), [""; 0]);
     assert!(routers_reach(site, 31380) && !routers_reach(site, 10250));
 
     site.fleet.routers[0].crash();
@@ -106,9 +109,9 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
     site.write_cluster(&plan(2, "")).unwrap();
     site.apply().unwrap();
     let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
-    site.add_node_port().unwrap();
+    site.add_node_port("m1", "shop").unwrap();
     assert_eq!(
-        site.neighbour_reaches("w1").unwrap(),
+        site.neighbour_reaches("m1", "shop", "w1").unwrap(),
         ["pod", "ClusterIP", "NodePort"]
     );
 
@@ -126,7 +129,7 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
     }
     serves(&site, &person);
     let mut checks = Checks::default();
-    checks.run(|| assert_eq!(site.neighbour_reaches("w1").unwrap(), [""; 0]));
+    checks.run(|| assert_eq!(site.neighbour_reaches("m1", "shop", "w1").unwrap(), [""; 0]));
 
     eprintln!("scaling");
     site.write_cluster(&plan(3, "")).unwrap();

@@ -8,7 +8,6 @@ use serde_json::json;
 
 const CLUSTER: &str = "acme-7";
 const CA: &str = "/etc/kubernetes/pki/ca.crt";
-const INGRESS: &str = "/etc/kubernetes/pki/ingress";
 
 fn status(site: &Site, code: i32) -> String {
     site.provision(&["status"], code).unwrap().stdout
@@ -66,14 +65,6 @@ fn each_side_verifies_the_other(site: &Site) {
             .unwrap();
         assert_eq!(result["error"].is_null(), passes, "{probe}: {result}");
     }
-}
-
-fn the_ingress_certificate_is_no_identity_at_the_api_server(site: &Site) {
-    let request = format!(
-        "curl -s --cacert {CA} --cert {INGRESS}.crt --key {INGRESS}.key https://127.0.0.1:8443/api"
-    );
-    let response = on_w1(site, &request);
-    assert!(response.contains("Unauthorized"), "{response}");
 }
 
 fn forwarded_headers_count_from_routers_only(site: &Site, person: &Person) {
@@ -209,7 +200,6 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
 
     a_custom_route_keeps_the_plain_port_open(&site, &person);
     checks.run(|| each_side_verifies_the_other(&site));
-    checks.run(|| the_ingress_certificate_is_no_identity_at_the_api_server(&site));
     checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
     checks.run(|| only_connections_with_a_login_are_closed(&person));
     checks.run(|| status_notices_a_lost_certificate_and_apply_replaces_it(&site));

@@ -160,9 +160,9 @@ fn shop(site: &Site, person: &Person, report: &mut Report) -> Result<()> {
 fn neighbour(site: &Site, report: &mut Report) -> Result<()> {
     report.heading("A neighbour on the same network tries to get in");
     let began = Instant::now();
-    site.add_node_port()?;
+    site.add_node_port("m1", "shop")?;
     for worker in WORKERS {
-        let reached = site.neighbour_reaches(worker)?;
+        let reached = site.neighbour_reaches("m1", "shop", worker)?;
         ensure!(
             reached.is_empty(),
             "through {worker}, the neighbour reaches {reached:?}"

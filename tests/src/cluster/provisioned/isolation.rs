@@ -26,28 +26,35 @@ impl Site {
         self.host(host).copy_in(Path::new(BINARY), BINARY, 0o755)
     }
 
-    /// Gives the Service `shop` a NodePort.
+    /// Gives a Service a NodePort.
     ///
     /// # Errors
     /// If there is no such Service.
-    pub fn add_node_port(&self) -> Result<()> {
+    pub fn add_node_port(&self, master: &str, service: &str) -> Result<()> {
         let patch = serde_json::json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": Self::NODE_PORT}]}});
         self.kubectl(
-            "m1",
-            &["patch", "service", "shop", "--patch", &patch.to_string()],
+            master,
+            &["patch", "service", service, "--patch", &patch.to_string()],
         )
         .map(drop)
     }
 
-    /// Which of the shop's `pod`, `ClusterIP` and `NodePort` the untrusted host reaches with a route through a worker.
+    /// Which of a Service's `pod`, `ClusterIP` and `NodePort` the untrusted host reaches with a route through a worker.
     ///
     /// # Errors
     /// If the worker does not reach them itself, so that silence would prove nothing.
-    pub fn neighbour_reaches(&self, worker: &str) -> Result<Vec<&'static str>> {
+    pub fn neighbour_reaches(
+        &self,
+        master: &str,
+        service: &str,
+        worker: &str,
+    ) -> Result<Vec<&'static str>> {
         let (worker, neighbour) = (self.host(worker).host(), &self.stranger.namespace);
         let address = |kind, path: &str| {
-            let address =
-                self.kubectl("m1", &["get", kind, "shop", &format!("-o=jsonpath={path}")])?;
+            let address = self.kubectl(
+                master,
+                &["get", kind, service, &format!("-o=jsonpath={path}")],
+            )?;
             anyhow::Ok(SocketAddr::new(address.parse()?, 80))
         };
         let targets = [
@@ -67,7 +74,7 @@ impl Site {
             );
         }
         // The host has no route to the Service network. kube-proxy sets up a ClusterIP with its NodePort.
-        crate::cluster::wait::until_true("the worker to reach the shop", || {
+        crate::cluster::wait::until_true("the worker to reach the Service", || {
             [targets[0], targets[2]]
                 .iter()
                 .all(|it| !knock::is_shut(&worker.namespace, it.1))

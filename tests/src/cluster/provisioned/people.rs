@@ -176,6 +176,17 @@ impl Person {
         })
     }
 
+    /// Replaces `gatehouse` in the home directory that [`Person::at_new_home`] has created.
+    ///
+    /// # Errors
+    /// If there is no such directory.
+    pub fn install_client(&self, binary: &Path) -> Result<()> {
+        let installed = self.home.join("bin/gatehouse");
+        std::fs::remove_file(&installed)?;
+        std::fs::copy(binary, installed)?;
+        Ok(())
+    }
+
     /// The home directory.
     #[must_use]
     pub fn home(&self) -> &Path {

@@ -19,12 +19,24 @@ impl Site {
         let manifest: Value =
             serde_json::from_reader(bundle::open_item(&self.bundle, "bundle.json")?)?;
         let releases = self.home.join("releases");
+        self.program = Some(binaries.join("provisioner"));
+        let banner = self.provision(&["--version"], 0)?.stdout;
+        let own_version = banner
+            .split_whitespace()
+            .nth(1)
+            .context("the provisioner printed no version")?;
         for item in manifest["items"].as_array().context("no items")? {
             let field = |name: &str| item[name].as_str().unwrap_or_default();
-            let release = releases.join(field("component")).join(field("version"));
+            let is_own = field("component") == "gatehouse";
+            let version = if is_own {
+                own_version
+            } else {
+                field("version")
+            };
+            let release = releases.join(field("component")).join(version);
             let target = release.join(field("name"));
             fs::create_dir_all(target.parent().unwrap_or(&release))?;
-            if field("component") == "gatehouse" {
+            if is_own {
                 let binary = binaries.join(field("name"));
                 // Releases before 0.2.0 have no separate agent.
                 if binary.exists() || field("name") != "provisioner-agent" {
@@ -38,7 +50,6 @@ impl Site {
             }
             fs::write(release.join("LICENSE"), field("licence"))?;
         }
-        self.program = Some(binaries.join("provisioner"));
         self.provision(
             &["bundle", "create", "releases", "--output", "old-bundle"],
             0,

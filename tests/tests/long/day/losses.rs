@@ -1,22 +1,24 @@
 //! Each of three edge hosts is destroyed for good during an order, and replaced. Then every secret is replaced.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::on_demand::Request;
 use harness::cluster::provisioned::on_demand::platform::{Platform, SINGLE};
 use harness::cluster::wait;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::shop::{self, Shop};
-use super::visitor::{Client, Dns};
-use super::{ACME, Day, MOBILE, OFFICE, Operation, web};
+use super::visitor::Client;
+use super::{ACME, Day, MOBILE, OFFICE, Operation, release, web};
 
 const OPERATIONS: &[(&str, Operation)] = &[
     ("acme backs up its database", |day| day.back_up("acme")),
+    release::PLATFORM_UPGRADE,
+    release::FLEET_UPGRADE,
     ("edge-1 is destroyed", |day| lose(day, "edge-1", "edge-4")),
     ("edge-2 is destroyed", |day| lose(day, "edge-2", "edge-5")),
     ("edge-3 is destroyed", |day| lose(day, "edge-3", "edge-6")),
@@ -37,24 +39,17 @@ const POOL: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
 
 #[test]
 fn only_requests_in_flight_on_a_destroyed_host_fail() {
-    let started = Instant::now();
     let bundle = Bundle::current().unwrap();
-    let mut platform = Platform::start("losses", &EDGE, &POOL, bundle.folder(), json!({})).unwrap();
+    let mut platform = release::describe_platform("losses", &EDGE, &POOL, &bundle).unwrap();
+    platform.apply(&[]).unwrap();
     let office = platform.site.fleet.network.host("office").unwrap();
     let (name, owner) = platform.order("acme", SINGLE, &office).unwrap();
     shop::load_images(&platform.site, &POOL[..1]).unwrap();
-    let day = Day {
-        database: Database::install(owner.clone()).unwrap(),
-        shops: vec![Shop::open(&name, owner, 1).unwrap()],
-        office,
-        lines: Vec::new(),
-        audited_hosts: None,
-        dns: Dns::of(&platform),
-        platform,
-        started,
-        setting_changed: started,
-    };
-    day.run(CLIENTS, OPERATIONS);
+    let shops = vec![Shop::open(&name, owner, 1).unwrap()];
+    let mut day = Day::start(platform, bundle, office, shops, ACME).unwrap();
+    day.audited_hosts = None;
+    day.run(&mut Checks::default(), CLIENTS, OPERATIONS);
+    day.platform.run_on_cluster("acme", &["verify"]).unwrap();
 }
 
 /// Destroys `old` while it leads and works on an order.

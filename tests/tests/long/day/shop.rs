@@ -25,6 +25,7 @@ impl Shop {
     pub(super) fn open_all(
         platform: &Platform,
         accounts: &[&'static str],
+        pool: &[&str],
         office: &Host,
     ) -> Result<Vec<Self>> {
         let clusters: Vec<_> = thread::scope(|scope| {
@@ -35,7 +36,7 @@ impl Shop {
                 .map(|it| it.join().unwrap())
                 .collect::<Result<_>>()
         })?;
-        load_images(&platform.site, &super::POOL)?;
+        load_images(&platform.site, pool)?;
         clusters
             .into_iter()
             .map(|(name, owner)| Self::open(&name, owner, 1))

@@ -1,23 +1,30 @@
 //! The operations that can lose data or let a neighbour in, on one ordered cluster with two workers. `.ci/run` runs this.
 
 use std::net::{SocketAddr, TcpListener};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use harness::cluster::bundle::{self, Bundle};
+use anyhow::{Context as _, Result, bail, ensure};
+use harness::checks::Checks;
+use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::{Kubernetes, Release};
-use harness::cluster::provisioned::database::Database;
+use harness::cluster::provisioned::objects::stateful;
 use harness::cluster::provisioned::on_demand::platform::{CLUSTERED, Platform};
 use harness::guard::knock;
 use harness::tool::Tool;
 use serde_json::{Value, json};
 
+use super::isolation::{self, ClusterHosts};
 use super::shop::{self, Shop};
-use super::visitor::{Client, Dns};
-use super::{ACME, Day, MOBILE, OFFICE, Operation, web};
+use super::visitor::Client;
+use super::{ACME, Day, MOBILE, OFFICE, Operation, release, web};
 
 const OPERATIONS: &[(&str, Operation)] = &[
-    ("a neighbour scans", scan),
+    ("the last release backs up a volume", back_up),
+    release::PLATFORM_UPGRADE,
+    release::FLEET_UPGRADE,
+    ("new pods are verified", verify),
+    ("the old client restores the old backup", restore_beside),
+    release::CLIENT_UPGRADE,
+    ("the isolation is checked", check_isolation),
     ("Kubernetes is upgraded", upgrade),
     ("a volume is backed up", back_up),
     ("a volume moves", move_volume),
@@ -30,33 +37,63 @@ const CLIENTS: &[Client] = &[
     Client::new("login", ACME, OFFICE, web::log_in),
 ];
 
+const CLAIM: &str = "default/data-db-0";
+
 /// One is spare.
 const POOL: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
 
 #[test]
 fn an_upgrade_and_a_move_lose_nothing_and_let_nobody_in() {
-    let started = Instant::now();
-    let bundle = Bundle::of(Kubernetes::Previous, Release::Newer).unwrap();
-    let mut platform =
-        Platform::start("short-day", &["edge-1"], &POOL, bundle.folder(), json!({})).unwrap();
-    let office = platform.site.fleet.network.host("office").unwrap();
-    let (name, owner) = platform.order("acme", CLUSTERED, &office).unwrap();
-    shop::load_images(&platform.site, &running(&platform, "kubelet")).unwrap();
-    let day = Day {
-        database: Database::install(owner.clone()).unwrap(),
-        shops: vec![Shop::open(&name, owner, 2).unwrap()],
-        office,
-        lines: Vec::new(),
-        audited_hosts: Some("shop-"),
-        dns: Dns::of(&platform),
-        platform,
-        started,
-        setting_changed: started,
-    };
-    day.run(CLIENTS, OPERATIONS);
+    let mut day = start().unwrap();
+    let mut checks = Checks::default();
+    day.run(&mut checks, CLIENTS, OPERATIONS);
+    let hosts = cluster_hosts(&day.platform).unwrap();
+    isolation::the_next_holder_of_an_address_gets_nothing(&mut day, hosts);
 }
 
-/// The spare host reaches only SSH: no other port, and no pod through its worker.
+fn start() -> Result<Day> {
+    let bundle = Bundle::of(Kubernetes::Previous, Release::Newer)?;
+    let mut platform = release::describe_platform("short-day", &["edge-1"], &POOL, &bundle)?;
+    isolation::configure(&mut platform, &POOL)?;
+    platform.apply(&[])?;
+    let office = platform.site.fleet.network.host("office")?;
+    let (name, owner) = platform.order("acme", CLUSTERED, &office)?;
+    shop::load_images(&platform.site, &running(&platform, "kubelet"))?;
+    let shops = vec![Shop::open(&name, owner, 2)?];
+    let mut day = Day::start(platform, bundle, office, shops, ACME)?;
+    day.audited_hosts = Some("shop-");
+    Ok(day)
+}
+
+fn verify(day: &mut Day) -> Result<()> {
+    let report = day.platform.run_on_cluster("acme", &["verify", "--json"])?;
+    let report: Value = serde_json::from_str(&report)?;
+    let checks = report["checks"]
+        .as_array()
+        .context("verify reported no checks")?;
+    // The command also succeeds if it skips a check.
+    for name in [
+        "pod-network",
+        "dns",
+        "ingress",
+        "network-policy",
+        "volume",
+        "neighbour",
+    ] {
+        let has_passed = |check: &Value| check["name"] == name && check["result"] == "passed";
+        ensure!(
+            checks.iter().any(has_passed),
+            "{name} did not pass: {report:#}"
+        );
+    }
+    Ok(())
+}
+
+fn check_isolation(day: &mut Day) -> Result<()> {
+    isolation::check(day, cluster_hosts(&day.platform)?)
+}
+
+/// The spare host reaches no port, and no pod through its worker.
 fn scan(day: &mut Day) -> Result<()> {
     let site = &day.platform.site;
     let neighbour = &site.host(spare(&day.platform)?).host().namespace;
@@ -82,32 +119,19 @@ fn scan(day: &mut Day) -> Result<()> {
         let node = site.host(name).host();
         let _unlisted = node.namespace.run(|| TcpListener::bind("0.0.0.0:7777"))?;
         let ports = knock::scan(neighbour, node.v4)?;
-        ensure!(
-            ports == [22],
-            "{} ports of {name} respond, not only SSH",
-            ports.len()
-        );
+        ensure!(ports.is_empty(), "{} ports of {name} respond", ports.len());
     }
     Ok(())
 }
 
 fn upgrade(day: &mut Day) -> Result<()> {
-    let (platform, new) = (&mut day.platform, Bundle::current()?);
-    let version = bundle::describe(new.folder(), "kubelet")?["version"].take();
-    let old =
-        json!({"kubernetes": platform.site.version("kubelet")?, "bundle": platform.site.bundle});
-    platform.set(
-        "catalog.releases",
-        json!([old, {"kubernetes": version, "bundle": new.folder()}]),
-    )?;
-    day.database.writing(|| {
-        platform.fleet(&["upgrade"])?;
-        wait_for_fleet(platform, |fleet| fleet["upgrade"]["state"] == "done")
-    })?;
+    let bundle = Bundle::current()?;
+    day.platform.add_release(bundle.folder())?;
+    day.database.writing(|| day.platform.upgrade_fleet())?;
     let owner = &day.shops[ACME].owner;
     let versions = owner.kubectl(&["get", "nodes", "-o=jsonpath={..kubeletVersion}"])?
         + &owner.kubectl(&["get", "--raw=/version"])?;
-    let version = version.as_str().context("the bundle has no version")?;
+    let version = day.platform.site.version("kubelet")?;
     ensure!(
         versions.matches(&format!("v{version}")).count() == 3,
         "not all are {version}: {versions}"
@@ -115,14 +139,52 @@ fn upgrade(day: &mut Day) -> Result<()> {
     day.database.check("the upgrade")
 }
 
+/// The first backup is a full one, and a later one is an increment.
 fn back_up(day: &mut Day) -> Result<()> {
-    let (platform, office) = (&day.platform, &day.office);
+    let before = restore_points(&day.platform)?;
     let request = json!({"back_up_volumes": true});
     day.database
-        .writing(|| (0..2).try_for_each(|_| platform.update("acme", &request, office)))?;
-    let points = platform.fleet(&["run", "acme", "volume", "restore-points"])?;
-    ensure!(points.matches("default/data-db-0").count() >= 2, "{points}");
-    day.database.check("the backups")
+        .writing(|| day.platform.update("acme", &request, &day.office))?;
+    let after = restore_points(&day.platform)?;
+    ensure!(
+        after.len() > before.len(),
+        "the restore points were {before:?}, and are {after:?}"
+    );
+    day.database.check("the backup")
+}
+
+/// Restores the oldest point into a new claim, and starts a second database on it.
+fn restore_beside(day: &mut Day) -> Result<()> {
+    let points = restore_points(&day.platform)?;
+    let oldest = points
+        .first()
+        .context("the upgrade has lost every restore point")?;
+    let restore = format!("gatehouse volume restore acme {CLAIM} --at {oldest} --as data-copy-0");
+    day.user.shell(&restore).succeed()?;
+    let owner = &day.shops[ACME].owner;
+    owner.kubectl_with(
+        &["apply", "-f", "-"],
+        &stateful("copy", "postgres", "400Mi"),
+    )?;
+    let count = "psql -Atc 'select count(*) from pgbench_accounts'";
+    ensure!(
+        owner.in_pod("copy-0", count)? == owner.in_pod("db-0", count)?,
+        "the restored database lacks rows"
+    );
+    owner
+        .kubectl(&["delete", "statefulset/copy", "pvc/data-copy-0"])
+        .map(drop)
+}
+
+/// Returns the times of the database's restore points, oldest first.
+fn restore_points(platform: &Platform) -> Result<Vec<String>> {
+    let listing = platform.run_on_cluster("acme", &["volume", "restore-points", "--json"])?;
+    let listing: Value = serde_json::from_str(&listing)?;
+    let points = listing["restore_points"].as_array().into_iter().flatten();
+    Ok(points
+        .filter(|point| point["claim"] == CLAIM)
+        .filter_map(|point| point["time"].as_str().map(str::to_owned))
+        .collect())
 }
 
 fn move_volume(day: &mut Day) -> Result<()> {
@@ -130,9 +192,9 @@ fn move_volume(day: &mut Day) -> Result<()> {
     let new = spare(platform)?;
     day.database.writing(|| {
         platform.fleet(&["replace", "acme", &old])?;
-        wait_for_fleet(platform, |_| running(platform, "containerd").contains(&new))?;
+        platform.wait_for_fleet(|_| running(platform, "containerd").contains(&new))?;
         shop::load_images(&platform.site, &[new])?;
-        wait_for_fleet(platform, |fleet| fleet["totals"]["hosts"] == 3)
+        platform.wait_for_fleet(|fleet| fleet["totals"]["hosts"] == 3)
     })?;
     ensure!(
         day.database.node()? != old,
@@ -141,20 +203,16 @@ fn move_volume(day: &mut Day) -> Result<()> {
     day.database.check("the move")
 }
 
-/// Polls `fleet status`, and fails as soon as an upgrade has stopped or is blocked.
-fn wait_for_fleet(platform: &Platform, is_done: impl Fn(&Value) -> bool) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_mins(10);
-    loop {
-        let fleet: Value = serde_json::from_str(&platform.fleet(&["status", "--json"])?)?;
-        ensure!(fleet["upgrade"]["blocked"][0].is_null(), "{fleet:#}");
-        if is_done(&fleet) {
-            return Ok(());
-        }
-        ensure!(
-            fleet["upgrade"]["state"] != "stopped" && Instant::now() < deadline,
-            "{fleet:#}"
-        );
-        std::thread::sleep(Duration::from_secs(2));
+fn cluster_hosts(platform: &Platform) -> Result<ClusterHosts> {
+    let masters = running(platform, "kube-apiserver");
+    let workers = running(platform, "kubelet");
+    match (&masters[..], &workers[..]) {
+        (&[master], &[worker, other_worker]) => Ok(ClusterHosts {
+            master,
+            worker,
+            other_worker,
+        }),
+        _ => bail!("the masters are {masters:?}, and the workers are {workers:?}"),
     }
 }
 

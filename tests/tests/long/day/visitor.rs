@@ -21,6 +21,7 @@ use super::shop::Shop;
 type Visit = fn(&mut Visitor) -> Result<()>;
 
 /// A kind of visitor.
+#[derive(Clone)]
 pub(super) struct Client {
     name: &'static str,
     shop: usize,

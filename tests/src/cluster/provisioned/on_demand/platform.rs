@@ -4,8 +4,9 @@ use std::fs::{self, Permissions};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{Request, Response, TENANTS, Tenant};
@@ -46,7 +47,17 @@ impl Platform {
         bundle: &Path,
         router: Value,
     ) -> Result<Self> {
-        let mut site = Site::start(label, &[edge, pool].concat(), bundle)?;
+        let site = Site::start(label, &[edge, pool].concat(), bundle)?;
+        let mut platform = Self::describe(site, edge, pool)?;
+        platform.set("router", router)?;
+        Ok(platform)
+    }
+
+    /// Describes a platform on the site's hosts, with the site's bundle. The first [`Platform::apply`] installs it.
+    ///
+    /// # Errors
+    /// If the ACME CA does not start.
+    pub fn describe(mut site: Site, edge: &[&str], pool: &[&str]) -> Result<Self> {
         site.fleet.routers.clear();
         let ca = start_ca(&site)?;
         let host = |name: &&str| entry(&site, name);
@@ -59,10 +70,9 @@ impl Platform {
                 "ca": "pebble-server.pem",
                 "dns": {"command": ["./dns-hook"]},
             },
-            "router": router,
             "broker": {"router_ca": ROOT},
             "catalog": {
-                "releases": [{"kubernetes": site.version("kubelet")?, "bundle": bundle}],
+                "releases": [{"kubernetes": site.version("kubelet")?, "bundle": site.bundle}],
                 "cluster": {"allow_cgroup_v1": true},
                 "plans": [
                     {"name": SINGLE, "description": "One host", "topology": SINGLE},
@@ -71,13 +81,11 @@ impl Platform {
             },
             "pool": {"hosts": Vec::from_iter(pool.iter().map(host))},
         });
-        let platform = Self {
+        Ok(Self {
             _ca: ca,
             spec,
             site,
-        };
-        platform.apply(&[])?;
-        Ok(platform)
+        })
     }
 
     /// Sets a field of `platform.yaml`, such as `router.timeouts.connect`, and applies the file.
@@ -85,9 +93,27 @@ impl Platform {
     /// # Errors
     /// If `platform apply` fails.
     pub fn set(&mut self, field: &str, value: impl Into<Value>) -> Result<()> {
-        *field
-            .split('.')
-            .fold(&mut self.spec, |it, key| &mut it[key]) = value.into();
+        *self.field(field) = value.into();
+        self.apply(&[])
+    }
+
+    /// A field of `platform.yaml`. A change of it takes effect with the next [`Platform::apply`].
+    pub fn field(&mut self, path: &str) -> &mut Value {
+        path.split('.')
+            .fold(&mut self.spec, |section, key| &mut section[key])
+    }
+
+    /// Adds a bundle to the catalog as its newest release, and applies the file. The platform's own hosts get its binaries.
+    ///
+    /// # Errors
+    /// If `platform apply` fails.
+    pub fn add_release(&mut self, bundle: &Path) -> Result<()> {
+        bundle.clone_into(&mut self.site.bundle);
+        let kubernetes = self.site.version("kubelet")?;
+        let releases = self.field("catalog.releases").as_array_mut();
+        let releases = releases.context("catalog.releases is not a list")?;
+        let version = format!("{}.0.0", releases.len() + 1);
+        releases.push(json!({"version": version, "kubernetes": kubernetes, "bundle": bundle}));
         self.apply(&[])
     }
 
@@ -153,6 +179,52 @@ impl Platform {
             .succeed(&[&["sh", "-c", script, "sh"], arguments].concat())
     }
 
+    /// Runs a provisioner command on an ordered cluster, and returns its standard output.
+    ///
+    /// # Errors
+    /// If the command fails.
+    pub fn run_on_cluster(&self, cluster: &str, command: &[&str]) -> Result<String> {
+        let fleet_run = ["/usr/local/bin/provisioner", "fleet", "run", cluster];
+        let tool = self.front().tool(&fleet_run)?.args(command);
+        let output = tool.patience(PATIENCE).run()?;
+        ensure!(
+            output.status.success(),
+            "{command:?} failed on {cluster}:\n{}{}",
+            output.stdout,
+            output.stderr
+        );
+        Ok(output.stdout)
+    }
+
+    /// Polls `fleet status` until its JSON meets a condition.
+    ///
+    /// # Errors
+    /// On timeout, or as soon as a fleet upgrade has stopped or is blocked.
+    pub fn wait_for_fleet(&self, is_done: impl Fn(&Value) -> bool) -> Result<()> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let fleet: Value = serde_json::from_str(&self.fleet(&["status", "--json"])?)?;
+            ensure!(fleet["upgrade"]["blocked"][0].is_null(), "{fleet:#}");
+            if is_done(&fleet) {
+                return Ok(());
+            }
+            ensure!(
+                fleet["upgrade"]["state"] != "stopped" && Instant::now() < deadline,
+                "{fleet:#}"
+            );
+            std::thread::sleep(Duration::from_secs(2));
+        }
+    }
+
+    /// Upgrades every cluster to the newest release.
+    ///
+    /// # Errors
+    /// As [`Platform::wait_for_fleet`].
+    pub fn upgrade_fleet(&self) -> Result<()> {
+        self.fleet(&["upgrade"])?;
+        self.wait_for_fleet(|fleet| fleet["upgrade"]["state"] == "done")
+    }
+
     /// Replaces all secrets, and gives the accounts their new passwords.
     ///
     /// # Errors
@@ -177,7 +249,11 @@ impl Platform {
         tenant.configure(self.router_address(), password.trim(), ROOT)
     }
 
-    fn apply(&self, flags: &[&str]) -> Result<()> {
+    /// Writes `platform.yaml`, and runs `platform apply` with these flags.
+    ///
+    /// # Errors
+    /// If the command fails.
+    pub fn apply(&self, flags: &[&str]) -> Result<()> {
         self.site
             .write("platform.yaml", &format!("{:#}", self.spec))?;
         self.site
