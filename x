@@ -73,11 +73,15 @@ Tests and checks:
                       ./x test router tls::
                       ./x test guard --repeat 10 friends::     --repeat works in every tier
 
-  test long [NAME... | --changed REV] [--list] [--release]
+  test long [NAME... | --oldest MINUTES | --changed REV] [--list] [--release]
                   Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
-                  third-party checkers. --changed selects the scenarios whose paths (tests/tests/long/scenarios.txt)
-                  differ from REV, including uncommitted changes. --list only prints the selected names.
-                  --release tests the release build of the four binaries. The name day::short is the part of day that CI runs.
+                  third-party checkers. A run on committed files records each result in tests/tests/long/scenarios.txt.
+                  --oldest selects the most outdated scenarios that fit into MINUTES, not counting the build.
+                  --changed selects those that have not passed at REV or later. --list only prints the selected names.
+                  --release tests the release build of the four binaries. CI runs day::short.
+
+  test long --status
+                  List each scenario with its duration and its last pass, the most outdated first.
 
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
@@ -577,7 +581,7 @@ main() {
     [ $# = 0 ] || shift
     caller=$PWD
     cd "$root"
-    for part in conda kubernetes parts peers root qemu libvirt needs tiers pages leftovers fresh hot_code; do
+    for part in conda kubernetes parts peers root qemu libvirt needs scenarios tiers pages leftovers fresh hot_code; do
         # shellcheck disable=SC1090 # each is checked by itself
         . "$root/tests/host/$part.sh"
     done

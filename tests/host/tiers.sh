@@ -4,7 +4,6 @@
 set -eu
 
 SUBJECTS='router registry guard provisioner broker clusters harness docs'
-SCENARIOS=tests/tests/long/scenarios.txt
 CLUSTER='edge hosts parts kubernetes'
 WIREGUARD=wireguard-go:wireguard-go
 PLAYGROUND='dnsmasq-base:dnsmasq pebble:pebble jq:jq'
@@ -12,16 +11,24 @@ PLAYGROUND='dnsmasq-base:dnsmasq pebble:pebble jq:jq'
 tier() {
     [ "${1-}" != fresh ] || { shift; fresh "$@"; return; }
     [ "${1-}" != osb ] || { shift; osb "$@"; return; }
-    which='' names='' repeat='' since='' list='' optimized=''
+    which='' names='' repeat='' selection='' list='' optimized=''
     while [ $# -gt 0 ]; do
         case $1 in
-            --repeat | --changed) [ -n "${2-}" ] || wrong "test: $1 needs a value" ;;
+            --repeat | --changed | --oldest) [ -n "${2-}" ] || wrong "test: $1 needs a value" ;;
         esac
         case $1 in
-            --repeat)
-                case $2 in 0* | *[!0-9]*) wrong "test: --repeat needs a positive number, not '$2'" ;; esac
-                repeat=--stress-count=$2 && shift ;;
+            --repeat | --oldest) case $2 in 0* | *[!0-9]*) wrong "test: $1 needs a positive number, not '$2'" ;; esac ;;
+        esac
+        case $1 in
+            --changed | --oldest | --status)
+                [ -z "$selection" ] || wrong "test: $1 cannot be combined with $selection"
+                selection=$1 ;;
+        esac
+        case $1 in
+            --repeat) repeat=--stress-count=$2 && shift ;;
             --changed) since=$2 && shift ;;
+            --oldest) minutes=$2 && shift ;;
+            --status) ;;
             --list) list=yes ;;
             --release) optimized=yes ;;
             --help | -h) help && exit ;;
@@ -31,7 +38,8 @@ tier() {
         esac
         shift
     done
-    [ -z "$since" ] || [ "$which$names" = long ] || wrong 'test: --changed works only with the long tier, without names'
+    [ -z "$selection" ] || [ "$which$names" = long ] || wrong "test: $selection works only with the long tier, without names"
+    [ "$selection" != --status ] || [ -z "$repeat$list$optimized" ] || wrong 'test: --status takes no other option'
     [ -z "$optimized" ] || [ "$which" = long ] || wrong 'test: --release works only with the long tier'
     case $which in
         long) long_tier ;;
@@ -59,7 +67,7 @@ default_tier() {
     require_root
     all=
     for each in $SUBJECTS; do subject "$each" && all="$all $needs"; done
-    prepare "rustfmt nextest $all" --all-targets
+    prepare "rustfmt nextest $all" --bins --examples --tests
     run_tests 'not binary_id(=gatehouse-tests::long) and not binary_id(=gatehouse-tests::drills)' --no-fail-fast
     stage 'doc tests' cargo test --locked --quiet --doc
 }
@@ -70,7 +78,7 @@ subject() {
         router) needs='edge guard postgres sshd haproxy:haproxy keepalived:keepalived ngtcp2-client:gtlsclient pebble:pebble' crates=router binaries='router nodeguard' ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
+        provisioner) needs='edge etcd hosts parts' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
         broker) needs='edge etcd glewlwyd' crates='broker client' binaries='provisioner provisioner-agent gatehouse' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
@@ -107,86 +115,55 @@ one_subject() {
 
 # shellcheck disable=SC2046,SC2086 # lists of words
 long_tier() {
-    known=$(awk '/^[a-z]/ { print $1 }' "$SCENARIOS")
-    if [ -n "$since" ]; then
-        git rev-parse --quiet --verify "$since^{commit}" >/dev/null || wrong "test long: unknown git revision '$since'"
-        names=$(changed_scenarios)
-        [ -n "$names" ] || { say "no long scenario covers what changed since $since" >&2 && exit; }
-    fi
+    known=$(scenario_names)
+    case $selection in
+        --status) scenario_status && exit ;;
+        --changed)
+            git rev-parse --quiet --verify "$since^{commit}" >/dev/null || wrong "test long: unknown git revision '$since'"
+            names=$(scenarios_not_passed_since "$since")
+            [ -n "$names" ] || { say "every long scenario has passed since $since" >&2 && exit; } ;;
+        --oldest)
+            names=$(oldest_scenarios "$minutes")
+            [ -n "$names" ] || { say "no outdated scenario fits into $minutes min" >&2 && exit; } ;;
+    esac
     choose
-    all=
-    for name in $names; do
-        case $name in
-            changes) all="$all $CLUSTER kubernetes-previous" ;;
-            volumes) all="$all $CLUSTER seaweedfs" ;;
-            gateway) all="$all $CLUSTER gateway" ;;
-            snapshots) all="$all $CLUSTER postgres" ;;
-            database) all="$all $CLUSTER kubernetes-previous postgres" ;;
-            day) all="$all $CLUSTER gateway kubernetes-previous postgres pebble:pebble chromium:chromium" ;;
-            load_balancers) all="$all $CLUSTER postgres pebble:pebble" ;;
-            day::short) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble" ;;
-            self_service) all="$all $CLUSTER pebble:pebble glewlwyd" ;;
-            console) all="$all $CLUSTER glewlwyd axe chromium:chromium" ;;
-            tenant_pages) all="$all $CLUSTER pebble:pebble jq:jq apache2-utils:htpasswd" ;;
-            broker_volumes) all="$all $CLUSTER postgres seaweedfs" ;;
-            takeover) all="$all $CLUSTER first-release" ;;
-            grows | isolation) all="$all $CLUSTER $WIREGUARD" ;;
-            migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;
-            docker) all="$all edge hosts parts kubernetes-docker" ;;
-            private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
-            platform) all="$all $CLUSTER $PLAYGROUND platform-release seaweedfs" ;;
-            tutorial | playground) all="$all $CLUSTER $PLAYGROUND" ;;
-            official) all="$all $CLUSTER docker-registry:docker-registry" ;;
-            floods) all="$all guard second-guard" ;;
-            nft_floods | mutants) all="$all guard" ;;
-            boots) all="$all guard hosts" ;;
-            broker_kills) all="$all edge" ;;
-            pressure) all="$all edge guard pebble:pebble" ;;
-            mixes) all="$all edge guard postgres sshd haproxy:haproxy" ;;
-            simulation) all="$all iproute2:ip" ;;
-            registry_drills) all="$all edge etcd nftables:nft" ;;
-            storm) all="$all edge etcd" ;;
-            schemathesis) all="$all edge schemathesis" ;;
-            packages) all="$all $CLUSTER second-guard debs" ;;
-            bpf) all="$all guard bpf" ;;
-            dns_hook) all="$all iproute2:ip knot:knotd lexicon:lexicon bind9-dnsutils:dig python3-dnspython:/usr/lib/python3/dist-packages/dns/update.py" ;;
-            checkov) all="$all iproute2:ip checkov" ;;
-            postgres) all="$all edge postgres" ;;
-            chromium) all="$all edge guard chromium:chromium" ;;
-            status_page | fleet_page) all="$all iproute2:ip chromium:chromium" ;;
-            monitoring) all="$all iproute2:ip promtool" ;;
-            benches) all="$all benches" ;;
-            *) all="$all $CLUSTER" ;;
-        esac
-    done
-    prepare "rustfmt nextest $all" --bins --examples --test long
+    tested_commit=$(commit_under_test)
+    prepare "rustfmt nextest $(scenario_needs $names)" --bins --examples --test long
     [ -z "$optimized" ] || use_release_build
-    # These two are no modules of the binary `long`.
+    # An edit during the build may be part of the binaries.
+    [ "$(commit_under_test)" = "$tested_commit" ] || tested_commit=
+    # These two are not modules of the binary `long`.
     tests=$(printf '%s\n' $names | grep -vx -e bpf -e benches) || :
-    [ -z "$tests" ] || run_tests "$(modules long $tests)" --no-fail-fast --test long
-    for name in $names; do
-        case $name in
-            bpf) bpf_scenario ;;
-            benches) run_tests 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard --package gatehouse-bench-rival ;;
-        esac
+    [ -z "$tests" ] || stage tests run_scenario_modules $tests
+    for scenario in $names; do
+        case $scenario in bpf | benches) stage "$scenario" run_scenario_function "$scenario" ;; esac
     done
 }
 
-# The scenarios whose own module or listed paths differ from $since.
-changed_scenarios() (
-    # The patterns are git's to expand: it knows deleted files.
-    set -f
-    for name in $known; do
-        # shellcheck disable=SC2046 # one pattern a word
-        set -- "tests/tests/long/$name.rs" \
-            $(awk -v name="$name" '/^[a-z]/ { ours = $1 == name; $1 = "" } ours && !/^#/' "$SCENARIOS")
-        [ -z "$(git diff --name-only "$since" -- "$@" && git ls-files --others --exclude-standard -- "$@")" ] || echo "$name"
-    done
-)
+# run_scenario_modules NAME...
+run_scenario_modules() {
+    # nextest leaves its exit code in $status, and the path of its report in $report.
+    nextest "$(modules long "$@")" --no-fail-fast --test long || :
+    [ ! -e "$report" ] || scenario_outcomes "$@" <"$report" | record_outcomes "$tested_commit"
+    return "$status"
+}
+
+# run_scenario_function NAME
+run_scenario_function() {
+    scenario_began=$(date +%s) outcome=passed
+    ("$1_scenario") || outcome=failed
+    [ "$(commit_under_test)" = "$tested_commit" ] || tested_commit=
+    echo "$1 $(($(date +%s) - scenario_began)) $outcome" | record_outcomes "$tested_commit"
+    [ "$outcome" = passed ]
+}
+
+benches_scenario() {
+    nextest 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard --package gatehouse-bench-rival
+}
 
 # Other tools make another BPF object from the same sources. The guard's tests then have to pass with it.
 bpf_scenario() {
-    stage 'BPF object from its sources' rebuild_bpf
+    rebuild_bpf || return
     if cmp -s "$target/rebuilt.bpf.o" ebpf/nodeguard.bpf.o; then return; fi
     export NODEGUARD_BPF_OBJECT="$target/rebuilt.bpf.o"
     which=guard names=
@@ -220,13 +197,17 @@ use_release_build() {
     programs=$target/release
 }
 
-# Checks $names against $known; without names, all are chosen. Prints them and exits if --list was given.
+# Checks $names against $known. Without names, all are chosen, and a name such as `day` stands for each `day::PART`.
+# Prints them and exits if --list was given.
 # shellcheck disable=SC2086 # lists of words
 choose() {
     case $names in '' | ' all') names=$known ;; esac
+    chosen=
     for name in $names; do
-        printf '%s\n' $known | grep -qx "${name%::short}" || wrong "test $which: unknown name '$name'. Choose from: $(printf '%s ' $known)"
+        chosen="$chosen $(printf '%s\n' $known | grep -e "^$name\$" -e "^$name::")" ||
+            wrong "test $which: unknown name '$name'. Choose from: $(printf '%s ' $known)"
     done
+    names=$(printf '%s\n' $chosen | awk '!seen[$0]++')
     [ -z "$list" ] || { printf '%s\n' $names && exit; }
     require_root
 }
@@ -251,7 +232,7 @@ nextest() {
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_PROVISIONER_AGENT="$programs/provisioner-agent" GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
         GATEHOUSE_FIRST_RELEASE="$(first_release)" GATEHOUSE_UNISOLATED_RELEASE="$cache/release-$UNISOLATED_RELEASE" \
-        GATEHOUSE_PLATFORM_RELEASE="$cache/release-$PLATFORM_RELEASE" \
+        GATEHOUSE_PLATFORM_RELEASE="$cache/release-$PLATFORM_RELEASE" GATEHOUSE_LAST_RELEASE="$cache/release-$(last_release)" \
         GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" GATEHOUSE_PROMTOOL="$target/promtool" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \
         --config "target.'cfg(all())'.runner = ['$root/tests/host/isolated.sh']" --filterset "$@" || status=$?

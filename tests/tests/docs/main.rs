@@ -1,8 +1,7 @@
-//! What a new user reads and runs first: the manual, the quick start, the demo and `./x`.
+//! What a new user reads and runs first: the manual, the quick start and `./x`.
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
-mod demo;
 mod manual;
 mod quick_start;
 mod references;

@@ -1,4 +1,4 @@
-//! `./x test long` knows every scenario, and selects them by the paths that changed.
+//! `./x test long` knows every scenario, records its passes, and selects the outdated ones.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,59 +9,163 @@ use harness::tool::Tool;
 
 use crate::manual::root;
 
-const SCENARIOS: &str = include_str!("../long/scenarios.txt");
-
-fn selected(root: &Path, arguments: &[&str]) -> BTreeSet<String> {
-    let x = Tool::new(&root.join("x").to_string_lossy());
-    let names = x.args(["test", "long", "--list"]).args(arguments).succeed();
-    names.unwrap().lines().map(str::to_owned).collect()
-}
-
 #[test]
-fn every_module_of_the_long_tier_is_a_scenario() {
-    let files = fs::read_dir(root().join("tests/tests/long")).unwrap();
-    let files = files.map(|it| it.unwrap().file_name().into_string().unwrap());
-    let modules = files.filter_map(|it| Some(it.strip_suffix(".rs")?.to_owned()));
-    let mut expected: BTreeSet<String> = modules
-        .filter(|it| it != "main" && it != "walkthrough")
-        .collect();
-    expected.extend(["bpf", "benches"].map(str::to_owned));
-    assert_eq!(selected(&root(), &[]), expected);
-}
-
-#[test]
-fn every_path_of_a_scenario_exists() {
-    let lines = SCENARIOS.lines().filter(|it| !it.starts_with('#'));
-    for pattern in lines.flat_map(|it| it.split(' ').skip(1).filter(|it| !it.is_empty())) {
-        let ls = Tool::new("sh").args(["-c", "ls -d $0", pattern]);
-        ls.folder(&root()).succeed().unwrap();
+fn every_test_of_the_long_tier_belongs_to_exactly_one_scenario() {
+    let list = Tool::new("sh").args(["x", "test", "long", "--list"]);
+    let scenarios = list.folder(&root()).succeed().unwrap();
+    let mut without_tests = BTreeSet::from_iter(scenarios.lines());
+    for module in modules_with_tests(&root().join("tests/tests/long"), "") {
+        let has_module = |name: &&str| module.starts_with(&format!("{name}::"));
+        let owners = Vec::from_iter(scenarios.lines().filter(has_module));
+        assert_eq!(owners.len(), 1, "the scenarios of {module} are {owners:?}");
+        without_tests.remove(owners[0]);
     }
+    assert_eq!(without_tests, ["benches", "bpf"].into());
 }
 
 #[test]
-fn changed_new_and_deleted_files_select_their_scenarios() {
-    let folder = Folder::new("changed").unwrap();
-    let run = |script: &str| {
-        let sh = Tool::new("sh").args(["-ec", script]).args([root()]);
-        sh.folder(folder.path()).succeed().unwrap();
-    };
-    run(
-        r#"mkdir -p tests/tests/long debian provisioner/src/model/pki
-        cp "$0/x" . && cp -r "$0/tests/host" tests && cp "$0/tests/tests/long/scenarios.txt" tests/tests/long
-        touch README.md debian/control provisioner/src/model/pki/due.rs
-        git init -q && git add . && git -c user.name=test -c user.email=test@example.org commit -qm first"#,
-    );
-    for (change, expected) in [
-        ("echo text >README.md", ""),
-        ("echo text >debian/control", "packages"),
-        ("rm -r provisioner", "certificates packages single"),
-        (
-            "touch tests/tests/long/storm.rs",
-            "certificates packages single storm",
-        ),
+fn failed_and_unproven_scenarios_come_before_the_oldest_passes() {
+    let repository = ScenarioRepository::new();
+    repository.record("early 60 passed\nday::short 120 passed");
+    repository.commit_a_change();
+    repository.record("day::full 180 passed");
+    repository.commit_a_change();
+    repository.record("late 30 passed\nday::short 1 failed");
+    // A commit of the table alone outdates nothing.
+    repository.run("git commit -qam table");
+
+    for (arguments, expected) in [
+        ("--changed HEAD", "day::short never lost early day::full"),
+        ("--changed HEAD~2", "day::short never lost early"),
+        ("--oldest 100", "day::short never lost early day::full"),
+        ("--oldest 22", "day::short never"),
+        ("--oldest 3", "day::short early"),
+        ("day day::full", "day::full day::short"),
     ] {
-        run(change);
-        let names = Vec::from_iter(selected(folder.path(), &["--changed", "HEAD"]));
-        assert_eq!(names.join(" "), expected, "after {change}");
+        assert_eq!(repository.select(arguments), expected, "{arguments}");
     }
+    let status = repository.run("./x test long --status");
+    for text in ["120 s", "last run failed", "2 commits behind", "1 of 6"] {
+        assert!(status.contains(text), "{text}: {status}");
+    }
+}
+
+#[test]
+fn a_run_on_uncommitted_files_proves_nothing() {
+    let repository = ScenarioRepository::new();
+    for change in ["echo edited >>source", "touch new", "rm source"] {
+        repository.run(change);
+        repository.record("never 1 passed");
+        assert!(
+            repository.select("--changed HEAD").contains("never"),
+            "{change}"
+        );
+        repository.run("git checkout -q source; rm -f new");
+    }
+    repository.record("never 1 passed");
+    assert!(!repository.select("--changed HEAD").contains("never"));
+}
+
+#[test]
+fn a_scenario_passes_only_if_it_ran_and_no_test_failed() {
+    const REPORT: &str = r#"
+        <testcase name="broker::one" classname="long" timestamp="now" time="1.5">
+        </testcase>
+        <testcase name="broker_kills::one" classname="long" timestamp="now" time="7.0">
+            <failure type="test failure"/>
+        </testcase>
+        <testcase name="broker_kills::two" classname="long" timestamp="now" time="1.0"/>
+        <testcase name="broker::two" classname="long" timestamp="now" time="2.0"/>"#;
+    let script = format!("echo '{REPORT}' | scenario_outcomes broker broker_kills absent | sort");
+    let outcomes = ScenarioRepository::new().run(&script);
+    assert_eq!(outcomes, "broker 4 passed\nbroker_kills 8 failed\n");
+}
+
+#[test]
+fn a_contradictory_or_invalid_selection_is_rejected() {
+    let repository = ScenarioRepository::new();
+    for arguments in [
+        "--oldest",
+        "--oldest 0",
+        "--oldest 5m",
+        "--oldest 5 early",
+        "--oldest 5 --changed HEAD",
+        "--changed nonsense",
+        "--status",
+        "da",
+    ] {
+        let code = repository.run(&format!("./x test long --list {arguments} || echo $?"));
+        assert_eq!(code, "2\n", "{arguments}");
+    }
+}
+
+/// A git repository that has `./x` and a table of six scenarios.
+struct ScenarioRepository(Folder);
+
+impl ScenarioRepository {
+    fn new() -> Self {
+        let repository = Self(Folder::new("scenarios").unwrap());
+        repository.run(
+            r#"mkdir -p tests/tests/long; cp "$0/x" .; cp -r "$0/tests/host" tests
+            printf '%s - - - edge\n' late day::full early never day::short >$SCENARIOS
+            echo 'lost 600 0123456789ab passed edge' >>$SCENARIOS
+            git init -q; git config user.name test; git config user.email test@example.org"#,
+        );
+        repository.commit_a_change();
+        repository
+    }
+
+    fn commit_a_change(&self) {
+        self.run("echo line >>source; git add .; git commit -qm change");
+    }
+
+    fn record(&self, outcomes: &str) {
+        self.run(&format!(
+            r#"echo '{outcomes}' | record_outcomes "$(commit_under_test)""#
+        ));
+    }
+
+    fn select(&self, arguments: &str) -> String {
+        let names = self.run(&format!("./x test long --list {arguments}"));
+        names.trim().replace('\n', " ")
+    }
+
+    /// Runs a script that can call the functions of `tests/host/scenarios.sh`.
+    fn run(&self, script: &str) -> String {
+        let script =
+            format!(r#". "$0/tests/host/scenarios.sh"; scratch=.git; say() {{ :; }}; {script}"#);
+        let shell = Tool::new("sh").args(["-ec", &script]).args([root()]);
+        shell
+            .environment("GATEHOUSE_TEST_BUNDLE", "")
+            .folder(self.0.path())
+            .succeed()
+            .unwrap()
+    }
+}
+
+/// Returns the path of each module that has a test, with a final `::`.
+fn modules_with_tests(directory: &Path, parent: &str) -> BTreeSet<String> {
+    let mut modules = BTreeSet::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        let module = format!("{parent}{}::", path.file_stem().unwrap().display());
+        if path.is_dir() {
+            modules.extend(modules_with_tests(&path, &module));
+            continue;
+        }
+        let mut inline_module = String::new();
+        for line in fs::read_to_string(&path).unwrap().lines() {
+            if let Some(name) = line
+                .strip_prefix("mod ")
+                .and_then(|rest| rest.strip_suffix(" {"))
+            {
+                inline_module = format!("{name}::");
+            } else if line == "}" {
+                inline_module.clear();
+            } else if ["#[test]", "#[tokio::test]"].contains(&line.trim()) {
+                modules.insert(format!("{module}{inline_module}"));
+            }
+        }
+    }
+    modules
 }

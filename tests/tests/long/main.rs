@@ -1,4 +1,4 @@
-//! Scenarios that take minutes, one per module. `scenarios.txt` lists the paths that each one covers.
+//! Scenarios that take minutes, one per module. `scenarios.txt` records what each one needs and when it last passed.
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
@@ -9,6 +9,7 @@ mod broker;
 mod broker_kills;
 mod broker_master;
 mod broker_volumes;
+mod bundle_official;
 mod certificates;
 mod changes;
 mod checkov;
@@ -16,6 +17,7 @@ mod chromium;
 mod console;
 mod database;
 mod day;
+mod demo;
 mod dns_hook;
 mod docker;
 mod etcd;

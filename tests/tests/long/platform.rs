@@ -1,4 +1,4 @@
-//! The life of a platform, as shell sessions in the playground. Needs root.
+//! The life of a platform, as shell sessions in the playground. Each module is a scenario of its own. Needs root.
 
 use std::time::Duration;
 
@@ -29,75 +29,111 @@ fn run(playground: Tool, session: &str) {
     assert!(output.status.success());
 }
 
-#[test]
-fn growing_upgrading_and_patching_lose_no_request() {
-    run(playground(&[]), include_str!("platform/changes.sh"));
+mod changes {
+    use super::*;
+
+    #[test]
+    fn growing_upgrading_and_patching_lose_no_request() {
+        run(playground(&[]), include_str!("platform/changes.sh"));
+    }
 }
 
-#[test]
-fn an_upgrade_from_the_released_binaries_loses_no_request() {
-    run(playground(&[]), include_str!("platform/upgrade.sh"));
+mod upgrade {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_from_the_released_binaries_loses_no_request() {
+        run(playground(&[]), include_str!("platform/upgrade.sh"));
+    }
 }
 
-#[test]
-fn no_edit_or_trial_restore_harms_a_tenant() {
-    run(
-        playground(&["spare", "e4"]),
-        include_str!("platform/edits.sh"),
-    );
+mod edits {
+    use super::*;
+
+    #[test]
+    fn no_edit_or_trial_restore_harms_a_tenant() {
+        run(
+            playground(&["spare", "e4"]),
+            include_str!("platform/edits.sh"),
+        );
+    }
 }
 
-#[test]
-fn it_survives_the_loss_of_one_edge_host_and_of_all() {
-    run(
-        playground(&["spare", "e4"]),
-        include_str!("platform/recovery.sh"),
-    );
+mod recovery {
+    use super::*;
+
+    #[test]
+    fn it_survives_the_loss_of_one_edge_host_and_of_all() {
+        run(
+            playground(&["spare", "e4"]),
+            include_str!("platform/recovery.sh"),
+        );
+    }
 }
 
-#[test]
-fn backups_to_s3_continue_after_the_loss_of_the_leader() {
-    run(with_s3(&["e4"]), include_str!("platform/offsite.sh"));
+mod offsite {
+    use super::*;
+
+    #[test]
+    fn backups_to_s3_continue_after_the_loss_of_the_leader() {
+        run(with_s3(&["e4"]), include_str!("platform/offsite.sh"));
+    }
 }
 
-#[test]
-fn the_advice_for_production_works_on_a_serving_platform() {
-    run(
-        with_s3(&["p2", "p3", "p4", "p5", "p6"]),
-        include_str!("platform/production.sh"),
-    );
+mod production {
+    use super::*;
+
+    #[test]
+    fn the_advice_for_production_works_on_a_serving_platform() {
+        run(
+            with_s3(&["p2", "p3", "p4", "p5", "p6"]),
+            include_str!("platform/production.sh"),
+        );
+    }
 }
 
-#[test]
-fn every_secret_is_replaced_with_a_host_down() {
-    run(playground(&["spare"]), include_str!("platform/secrets.sh"));
+mod secrets {
+    use super::*;
+
+    #[test]
+    fn every_secret_is_replaced_with_a_host_down() {
+        run(playground(&["spare"]), include_str!("platform/secrets.sh"));
+    }
 }
 
-#[test]
-fn internal_hosts_hold_the_keys_and_are_restored_from_an_offsite_backup() {
-    run(
-        playground(&["spare", "i1", "i2"]),
-        include_str!("platform/internal.sh"),
-    );
+mod internal {
+    use super::*;
+
+    #[test]
+    fn internal_hosts_hold_the_keys_and_are_restored_from_an_offsite_backup() {
+        run(
+            playground(&["spare", "i1", "i2"]),
+            include_str!("platform/internal.sh"),
+        );
+    }
 }
 
-#[test]
-fn it_serves_and_takes_orders_after_400_days_without_an_operator() {
-    let directory = Folder::new("clock").unwrap();
-    let [library, clock] =
-        ["clock.so", "days"].map(|it| directory.path().join(it).display().to_string());
-    Tool::new("cc")
-        .args([
-            "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", &library, "-xc", "-",
-        ])
-        .input(include_str!("platform/clock.c"))
-        .succeed()
-        .unwrap();
-    std::fs::write(&clock, "400").unwrap();
-    run(
-        playground(&["spare"])
-            .environment("LD_PRELOAD", &library)
-            .environment("GATEHOUSE_CLOCK", &clock),
-        include_str!("platform/year.sh"),
-    );
+mod year {
+    use super::*;
+
+    #[test]
+    fn it_serves_and_takes_orders_after_400_days_without_an_operator() {
+        let directory = Folder::new("clock").unwrap();
+        let [library, clock] =
+            ["clock.so", "days"].map(|it| directory.path().join(it).display().to_string());
+        Tool::new("cc")
+            .args([
+                "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", &library, "-xc", "-",
+            ])
+            .input(include_str!("platform/clock.c"))
+            .succeed()
+            .unwrap();
+        std::fs::write(&clock, "400").unwrap();
+        run(
+            playground(&["spare"])
+                .environment("LD_PRELOAD", &library)
+                .environment("GATEHOUSE_CLOCK", &clock),
+            include_str!("platform/year.sh"),
+        );
+    }
 }

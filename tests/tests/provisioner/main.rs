@@ -5,6 +5,5 @@
 mod agent;
 mod backup_verify;
 mod balance;
-mod bundle_official;
 mod check;
 mod linking;

@@ -1,0 +1,126 @@
+# shellcheck shell=sh disable=SC2154 # scratch and the functions are those of ./x
+# Reads and updates the table of long scenarios. Read by ./x.
+#
+# A row names a commit only if every test of the scenario passed on exactly that commit's files. A scenario's age is the
+# number of later commits that changed anything but the table. A scenario is unproven, and so older than all others, if it
+# has no pass, if its last run failed, or if this repository does not have its commit.
+set -eu
+
+SCENARIOS=tests/tests/long/scenarios.txt
+# --oldest assumes the limit of CONTRIBUTING.md for a scenario that has no recorded duration.
+ASSUMED_SECONDS=1200
+
+scenario_rows() { grep '^[a-z]' "$SCENARIOS"; }
+scenario_names() { scenario_rows | cut -d ' ' -f 1; }
+
+# scenario_needs NAME...
+scenario_needs() {
+    scenario_rows | while read -r scenario _ _ _ listed; do
+        printf '%s\n' "$@" | grep -qxF "$scenario" || continue
+        for need in $listed; do
+            case $need in
+                cluster) echo "$CLUSTER" ;;
+                playground) echo "$CLUSTER $PLAYGROUND" ;;
+                wireguard) echo "$WIREGUARD" ;;
+                *) echo "$need" ;;
+            esac
+        done
+    done
+}
+
+# scenario_ages REVISION: prints `NAME SECONDS COMMIT AGE` for each scenario, oldest first. AGE is a number, or the reason why
+# the scenario is unproven.
+scenario_ages() {
+    scenario_rows | while read -r scenario seconds commit outcome _; do
+        if [ "$outcome" = failed ]; then
+            echo "1 $scenario $seconds $commit failed"
+        elif [ "$commit" = - ]; then
+            echo "2 $scenario $seconds $commit never-passed"
+        elif age=$(git rev-list --count "$commit..$1" -- . ":!$SCENARIOS" 2>/dev/null); then
+            echo "3 $scenario $seconds $commit $age"
+        else
+            echo "2 $scenario $seconds $commit unknown-commit"
+        fi
+    done | sort --stable -k 1,1n -k 5,5nr | cut -d ' ' -f 2-
+}
+
+scenario_status() {
+    scenario_ages HEAD | awk '
+        BEGIN { row = "%-22s %8s  %-12s  %s\n"; printf row, "SCENARIO", "DURATION", "LAST PASS", "STATE" }
+        {
+            if ($4 == "failed") state = "its last run failed"
+            else if ($4 == "never-passed") state = "no pass is recorded"
+            else if ($4 == "unknown-commit") state = "this repository does not have that commit"
+            else if ($4 == 0) { state = "current"; current++ }
+            else state = $4 ($4 == 1 ? " commit" : " commits") " behind"
+            printf row, $1, ($2 == "-" ? "-" : $2 " s"), $3, state
+        }
+        END { printf "\n%d of %d scenarios have passed on the current commit.\n", current, NR }'
+}
+
+# scenarios_not_passed_since REVISION
+scenarios_not_passed_since() { scenario_ages "$1" | awk '$4 != 0 { print $1 }'; }
+
+# oldest_scenarios MINUTES: the most outdated scenarios whose durations add up to at most this time.
+oldest_scenarios() {
+    scenario_ages HEAD | awk -v left="$1" -v assumed="$ASSUMED_SECONDS" '
+        BEGIN { left *= 60 }
+        $4 != 0 {
+            seconds = $2 == "-" ? assumed : $2
+            if (seconds <= left) { left -= seconds; print $1 }
+            else if (!skipped++) { oldest = $1; minutes = int((seconds + 59) / 60) }
+        }
+        END {
+            if (skipped) printf "== outdated scenarios that do not fit: %d; the oldest, %s, needs %d min\n", skipped, oldest, minutes >"/dev/stderr"
+        }'
+}
+
+# Prints the commit that a run would prove, or nothing if the files or the bundle under test are not that commit's.
+commit_under_test() {
+    [ -z "${GATEHOUSE_TEST_BUNDLE-}" ] || return 0
+    changes=$(git --git-dir=.git status --porcelain -- . ":!$SCENARIOS" 2>/dev/null) || return 0
+    [ -n "$changes" ] || git rev-parse --short=12 HEAD
+}
+
+# scenario_outcomes NAME...: reads a JUnit report, and prints `NAME SECONDS passed|failed` for each scenario that ran.
+scenario_outcomes() {
+    awk -v names="$*" '
+        function attribute(key) {
+            match($0, " " key "=\"[^\"]*")
+            return substr($0, RSTART + length(key) + 3, RLENGTH - length(key) - 3)
+        }
+        BEGIN { count = split(names, scenarios) }
+        /^ *<testcase / {
+            test = attribute("name"); scenario = ""
+            for (i = 1; i <= count; i++) if (index(test, scenarios[i] "::") == 1) scenario = scenarios[i]
+            # With --repeat, the first run gives the duration.
+            if (!runs[test]++) seconds[scenario] += attribute("time")
+        }
+        /^ *<(failure|error)[ >\/]/ { failed[scenario] = 1 }
+        END {
+            for (scenario in seconds) if (scenario != "")
+                printf "%s %d %s\n", scenario, seconds[scenario] + 0.999, (scenario in failed ? "failed" : "passed")
+        }'
+}
+
+# record_outcomes COMMIT: reads the lines of scenario_outcomes. A failure keeps the duration and the commit of the last pass.
+record_outcomes() {
+    cat >"$scratch/outcomes"
+    if [ -z "$1" ]; then
+        say "$SCENARIOS is not updated, because this run tested uncommitted files or another bundle"
+        return
+    fi
+    (
+        flock 8
+        awk -v commit="$1" '
+            FILENAME == ARGV[1] { seconds[$1] = $2; outcome[$1] = $3; next }
+            !($1 in outcome) { print; next }
+            {
+                $4 = outcome[$1]
+                if ($4 == "passed") { $2 = seconds[$1]; $3 = commit }
+                printf "%-22s %5s  %-12s  %-7s", $1, $2, $3, $4
+                for (i = 5; i <= NF; i++) printf " %s", $i
+                print ""
+            }' "$scratch/outcomes" "$SCENARIOS" >"$SCENARIOS.partial" && mv "$SCENARIOS.partial" "$SCENARIOS"
+    ) 8<"${SCENARIOS%/*}"
+}
