@@ -1,7 +1,6 @@
 //! What the agent can look up on its host. Only a command starts a process.
 
 use kube::core::{ApiResource, GroupVersionKind};
-use prost::Message;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -57,9 +56,9 @@ pub fn resource_of(kind: &str) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EtcdRead {
-    /// [`Members`], as JSON.
+    /// A [`store::etcd::api::MemberListResponse`], as JSON.
     Members,
-    /// [`Status`], as JSON.
+    /// A [`store::etcd::api::StatusResponse`], as JSON.
     Status,
     /// Whether each member serves a read that needs a quorum, by client URL, as JSON.
     Health,
@@ -78,90 +77,4 @@ pub struct EtcdRestriction {
     pub prefix: String,
     /// Without the prefix.
     pub keys: Vec<String>,
-}
-
-/// `etcdserverpb.MemberListResponse`. The JSON of these types is that of etcdctl.
-#[derive(Message, Serialize, Deserialize)]
-pub struct Members {
-    /// All members.
-    #[prost(message, repeated, tag = 2)]
-    pub members: Vec<Member>,
-}
-
-/// An etcd member.
-#[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
-pub struct Member {
-    /// Its ID.
-    #[prost(uint64, tag = 1)]
-    #[serde(rename = "ID")]
-    pub id: u64,
-    /// Empty until its first start.
-    #[prost(string, tag = 2)]
-    #[serde(default)]
-    pub name: String,
-    /// Where other members reach it.
-    #[prost(string, repeated, tag = 3)]
-    #[serde(rename = "peerURLs", default)]
-    pub peers: Vec<String>,
-    /// Where clients reach it.
-    #[prost(string, repeated, tag = 4)]
-    #[serde(rename = "clientURLs", default)]
-    pub clients: Vec<String>,
-    /// Whether it has no vote yet.
-    #[prost(bool, tag = 5)]
-    #[serde(rename = "isLearner", default)]
-    pub learner: bool,
-}
-
-/// A member's status. Learners and members without a quorum report it too.
-#[derive(Clone, Message, Serialize, Deserialize)]
-pub struct Status {
-    /// Which member responds.
-    #[prost(message, required, tag = 1)]
-    pub header: Header,
-    /// etcd's version.
-    #[prost(string, tag = 2)]
-    pub version: String,
-    /// The size of the database file, which is what the quota limits.
-    #[prost(uint64, tag = 3)]
-    #[serde(rename = "dbSize")]
-    pub size_bytes: u64,
-    #[prost(uint64, tag = 4)]
-    #[serde(default)]
-    leader: u64,
-    /// Includes the alarms of all members: `memberID:42 alarm:NOSPACE`.
-    #[prost(string, repeated, tag = 8)]
-    #[serde(default)]
-    pub errors: Vec<String>,
-    /// The size that defragmentation would leave.
-    #[prost(uint64, tag = 9)]
-    #[serde(rename = "dbSizeInUse", default)]
-    pub used_bytes: u64,
-    /// Reported since etcd 3.6.
-    #[prost(uint64, tag = 12)]
-    #[serde(rename = "dbSizeQuota", default)]
-    pub quota_bytes: u64,
-}
-
-impl Status {
-    /// Whether this member is the leader.
-    #[must_use]
-    pub fn leads(&self) -> bool {
-        self.leader == self.header.member_id
-    }
-}
-
-/// The header of etcd's responses.
-#[derive(Clone, Message, Serialize, Deserialize)]
-pub struct Header {
-    /// The same on all members of one etcd cluster.
-    #[prost(uint64, tag = 1)]
-    pub cluster_id: u64,
-    /// The member that responds.
-    #[prost(uint64, tag = 2)]
-    pub member_id: u64,
-    /// Its current revision.
-    #[prost(int64, tag = 3)]
-    #[serde(default)]
-    pub revision: i64,
 }

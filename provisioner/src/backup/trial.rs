@@ -189,7 +189,7 @@ async fn read(client: &Client, manifest: &Manifest, mut checker: Checker) -> Res
     loop {
         let page = client.page(&start, end.as_bytes()).await;
         let page = page.context("cannot read the backup's secrets")?;
-        for entry in page.entries {
+        for entry in page.kvs {
             checker.check(&entry.key, &entry.value)?;
             start = entry.key;
             start.push(0);

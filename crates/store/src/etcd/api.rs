@@ -3,6 +3,7 @@
 //! Its messages are written down here instead of generated, since every generator wants `protoc`,
 //! which whoever builds a router with cargo alone does not have.
 
+mod administration;
 mod messages;
 
 use http::uri::PathAndQuery;
@@ -15,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{IntoStreamingRequest as _, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+pub use administration::*;
 pub use messages::*;
 
 /// What [`Api::keep_alive`] fails with where a lease has ended. etcd says so without an error: no

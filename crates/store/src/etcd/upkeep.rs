@@ -132,10 +132,9 @@ impl Etcd {
             |link| async move { link.api.status().await },
         );
         let status = status.await?;
-        let bytes = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
         Ok(Room {
-            size_bytes: bytes(status.db_size),
-            used_bytes: bytes(status.db_size_in_use),
+            size_bytes: status.size_bytes,
+            used_bytes: status.used_bytes,
             // Alarms stand among the errors (`server/etcdserver/api/v3rpc/maintenance.go`).
             is_full: status.errors.iter().any(|it| it.contains("NOSPACE")),
         })

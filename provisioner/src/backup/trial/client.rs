@@ -6,7 +6,8 @@ use std::path::Path;
 
 use agent::component::{Authority, Certificate, Shared};
 use anyhow::{Context as _, Result, bail, ensure};
-use prost::Message;
+use prost::Message as _;
+use store::etcd::api::{RangeRequest, RangeResponse, RangeResponseOutline};
 use zeroize::Zeroizing;
 
 use crate::model::pki::Keyring;
@@ -35,44 +36,6 @@ pub(super) struct Client {
     http: reqwest::Client,
     /// Gives the socket a path that fits a socket address.
     _directory: File,
-}
-
-/// `etcdserverpb.RangeRequest`.
-#[derive(Message)]
-struct Range {
-    #[prost(bytes, tag = 1)]
-    start: Vec<u8>,
-    #[prost(bytes, tag = 2)]
-    end: Vec<u8>,
-    #[prost(uint64, tag = 3)]
-    limit: u64,
-}
-
-/// `etcdserverpb.RangeResponse`.
-#[derive(Message)]
-pub(super) struct Page {
-    #[prost(message, repeated, tag = 2)]
-    pub(super) entries: Vec<Entry>,
-    #[prost(bool, tag = 3)]
-    pub(super) more: bool,
-    #[prost(uint64, tag = 4)]
-    count: u64,
-}
-
-/// Counts the entries of a [`Page`] without allocating. An empty entry takes 24 times its encoded size.
-#[derive(Message)]
-struct Outline {
-    #[prost(message, repeated, tag = 2)]
-    entries: Vec<()>,
-}
-
-/// `mvccpb.KeyValue`.
-#[derive(Message)]
-pub(super) struct Entry {
-    #[prost(bytes, tag = 1)]
-    pub(super) key: Vec<u8>,
-    #[prost(bytes, tag = 5)]
-    pub(super) value: Vec<u8>,
 }
 
 impl Client {
@@ -118,11 +81,12 @@ impl Client {
     }
 
     /// The first entries from `start` on, and before `end`.
-    pub(super) async fn page(&self, start: &[u8], end: &[u8]) -> Result<Page> {
-        let range = Range {
-            start: start.to_vec(),
-            end: end.to_vec(),
-            limit: PAGE_ENTRIES as u64,
+    pub(super) async fn page(&self, start: &[u8], end: &[u8]) -> Result<RangeResponse> {
+        let range = RangeRequest {
+            key: start.to_vec(),
+            range_end: end.to_vec(),
+            limit: PAGE_ENTRIES as i64,
+            ..RangeRequest::default()
         };
         let length = u32::try_from(range.encoded_len())?.to_be_bytes();
         let mut response = self
@@ -152,9 +116,9 @@ impl Client {
             .get(FRAME_HEADER_BYTES..)
             .context("etcd rejected the request")?;
         ensure!(
-            Outline::decode(message)?.entries.len() <= PAGE_ENTRIES,
+            RangeResponseOutline::decode(message)?.kvs.len() <= PAGE_ENTRIES,
             "etcd's response has too many entries"
         );
-        Ok(Page::decode(message)?)
+        Ok(RangeResponse::decode(message)?)
     }
 }

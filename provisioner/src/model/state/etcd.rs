@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use agent::call::{Call, EtcdRead, Members};
-pub(crate) use agent::call::{Member, Status};
+use agent::call::{Call, EtcdRead};
 use agent::facts::Facts;
 use serde::Deserialize;
 use serde_json::Value;
+use store::etcd::api::MemberListResponse;
+pub(crate) use store::etcd::api::{Member, StatusResponse as Status};
 
 use super::Masters;
 use crate::model::problem::{Code, Problem};
@@ -256,7 +257,7 @@ pub(crate) fn questions() -> BTreeMap<String, Call> {
 
 /// A list always includes the member that gives it, so an empty one is no answer.
 pub(crate) fn parse_members(answer: &str) -> Option<Vec<Member>> {
-    let Members { members } = serde_json::from_str(answer).ok()?;
+    let MemberListResponse { members } = serde_json::from_str(answer).ok()?;
     (!members.is_empty()).then_some(members)
 }
 

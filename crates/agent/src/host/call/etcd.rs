@@ -8,12 +8,15 @@ use anyhow::{Context as _, Result, bail};
 use config::ports::ETCD_CLIENT;
 use futures_util::future::{join_all, try_join_all};
 use prost::Message;
-use store::etcd::api::{Api, RangeRequest, RangeResponse};
+use store::etcd::api::{
+    Api, AuthRoleGrantPermissionRequest, MemberListResponse, Permission, PermissionType,
+    RangeRequest, RangeResponse, StatusResponse,
+};
 use tonic::Code;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use super::{Refusal, within};
-use crate::call::{EtcdRead, EtcdRestriction, Members, Status};
+use crate::call::{EtcdRead, EtcdRestriction};
 use crate::component::{Authority, Shared};
 use crate::host::run::MOST_OUTPUT;
 use crate::layout::{self, ETCD_ADMIN};
@@ -23,7 +26,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) async fn read(read: &EtcdRead, timeout: Duration) -> Result<String> {
     let own = &format!("https://127.0.0.1:{ETCD_CLIENT}");
     // The request's only field asks for a linearizable list.
-    let members = call::<Members>(own, "/etcdserverpb.Cluster/MemberList", true, timeout);
+    let members =
+        call::<MemberListResponse>(own, "/etcdserverpb.Cluster/MemberList", true, timeout);
     let range = async |url: &str, key: &str, range_end| {
         let request = RangeRequest {
             key: key.into(),
@@ -35,11 +39,12 @@ pub(super) async fn read(read: &EtcdRead, timeout: Duration) -> Result<String> {
     let output = match read {
         EtcdRead::Members => serde_json::to_vec(&members.await?)?,
         EtcdRead::Status => {
-            let status: Status = call(own, "/etcdserverpb.Maintenance/Status", (), timeout).await?;
+            let status: StatusResponse =
+                call(own, "/etcdserverpb.Maintenance/Status", (), timeout).await?;
             serde_json::to_vec(&status)?
         }
         EtcdRead::Health => {
-            let Members { members } = members.await?;
+            let MemberListResponse { members } = members.await?;
             let urls = members.iter().flat_map(|member| &member.clients);
             let checks =
                 urls.map(async |url| (url, range(url, "health", Vec::new()).await.is_ok()));
@@ -59,40 +64,18 @@ pub(super) async fn read(read: &EtcdRead, timeout: Duration) -> Result<String> {
     Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
-/// `authpb.Permission`
-#[derive(Clone, Message)]
-struct Permission {
-    #[prost(int32, tag = 1)]
-    kind: i32,
-    #[prost(bytes, tag = 2)]
-    key: Vec<u8>,
-    #[prost(bytes, tag = 3)]
-    range_end: Vec<u8>,
-}
-
-/// `etcdserverpb.AuthRoleGrantPermissionRequest`
-#[derive(Clone, Message)]
-struct Grant {
-    #[prost(string, tag = 1)]
-    role: String,
-    #[prost(message, required, tag = 2)]
-    permission: Permission,
-}
-
 /// Each key gets a permission of its own: a range would include the keys that only start like them.
 pub(super) async fn restrict(restriction: &EtcdRestriction, timeout: Duration) -> Result<String> {
-    const READ: i32 = 0;
-    const READ_WRITE: i32 = 2;
     let EtcdRestriction { role, prefix, keys } = restriction;
     let url = &format!("https://127.0.0.1:{ETCD_CLIENT}");
     let api = &connect(url)?;
-    let grant = async |kind, key: &[u8], range_end: &[u8]| {
+    let grant = async |kind: PermissionType, key: &[u8], range_end: &[u8]| {
         let permission = Permission {
-            kind,
+            kind: kind.into(),
             key: key.to_vec(),
             range_end: range_end.to_vec(),
         };
-        let request = Grant {
+        let request = AuthRoleGrantPermissionRequest {
             role: role.clone(),
             permission,
         };
@@ -108,12 +91,12 @@ pub(super) async fn restrict(restriction: &EtcdRestriction, timeout: Duration) -
     let mut keys = Vec::from_iter(keys.iter().map(|it| format!("{prefix}{it}").into_bytes()));
     keys.sort();
     for key in &keys {
-        grant(READ_WRITE, key, &[]).await?;
+        grant(PermissionType::ReadWrite, key, &[]).await?;
     }
     let start = prefix.as_bytes().to_vec();
     let end = format!("{}0", prefix.trim_end_matches('/')).into_bytes();
     // It replaces an earlier permission for the same range.
-    grant(READ, &start, &end).await?;
+    grant(PermissionType::Read, &start, &end).await?;
     let starts = [start]
         .into_iter()
         .chain(keys.iter().map(|it| [it, &b"\0"[..]].concat()));

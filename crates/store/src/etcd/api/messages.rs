@@ -4,19 +4,24 @@
 #![expect(missing_docs, reason = "names that stand for themselves are etcd's")]
 
 use prost::{Enumeration, Message, Oneof};
+use serde::{Deserialize, Serialize};
 
 /// A request or an answer in which nothing is of interest.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Ignored {}
 
-/// Of whom an answer is, and as of when.
-#[derive(Clone, Copy, PartialEq, Message)]
+/// Identifies the member that responds, and its current revision.
+#[derive(Clone, Copy, PartialEq, Message, Serialize, Deserialize)]
 pub struct ResponseHeader {
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub member_id: u64,
     #[prost(int64, tag = "3")]
+    #[serde(default)]
     pub revision: i64,
     #[prost(uint64, tag = "4")]
+    #[serde(skip)]
     pub raft_term: u64,
 }
 
@@ -65,6 +70,17 @@ pub struct RangeResponse {
     /// Whether the limit held some back.
     #[prost(bool, tag = "3")]
     pub more: bool,
+    /// The number of keys in the whole range, regardless of the limit.
+    #[prost(uint64, tag = "4")]
+    pub count: u64,
+}
+
+/// Decodes a [`RangeResponse`] without allocating, so that the entries from an untrusted server can
+/// be counted first. A decoded empty [`KeyValue`] takes 40 times its encoded size.
+#[derive(Message)]
+pub struct RangeResponseOutline {
+    #[prost(message, repeated, tag = "2")]
+    pub kvs: Vec<()>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -232,19 +248,6 @@ pub struct LeaseTimeToLiveResponse {
     pub ttl: i64,
     #[prost(int64, tag = "4")]
     pub granted_ttl: i64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct StatusResponse {
-    /// Bytes of the database's file.
-    #[prost(int64, tag = "3")]
-    pub db_size: i64,
-    /// Alarms, among others.
-    #[prost(string, repeated, tag = "8")]
-    pub errors: Vec<String>,
-    /// Bytes of the file that hold something.
-    #[prost(int64, tag = "9")]
-    pub db_size_in_use: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
