@@ -69,7 +69,7 @@ pub enum CopyError {
     /// The target has content of its own, and nobody said that it may go.
     #[error("the target already contains {0}")]
     Occupied(Inventory),
-    /// What there is to it this version does not know.
+    /// The source or the target has a newer format than this version can read.
     #[error(
         "one of the two stores was written by a newer version: copy with that version's `router`"
     )]

@@ -1,5 +1,5 @@
-//! Tells who has changed `registry.store` that what was kept before lies there still: a registry that
-//! begins without a word with no zone, no token and no route looks like one that lost them.
+//! Warns an operator who has changed `registry.store` that the previous store still has the data.
+//! Without the warning, a registry that starts with no zones, tokens or routes seems to have lost them.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use super::last_known::LastKnown;
 use super::shared::RouteRegistry;
 use super::store::embedded;
 
-/// Looks once everything is listed, and tells if there is nothing here and something beside.
+/// Waits until the configured store has been listed. Logs a warning if that store is empty while the
+/// state directory has data from the other kind of store.
 pub async fn look(registry: &RouteRegistry, store: &RegistryStore, state: &Path) {
     registry.wait_until_reachable().await;
     if holds_anything(registry) {

@@ -37,8 +37,8 @@ pub struct LoadedRoutes {
     pub content: Result<RouteFile, ConfigErrors>,
 }
 
-/// Reads all files. One file's errors do not hide another's. Names with two owners are no matter of
-/// reading.
+/// Reads all files. One file's errors do not hide another's. Conflicts between files that claim the
+/// same host name are checked later, when the snapshot is built.
 pub fn load(file: &Path) -> LoadedConfig {
     let mut loaded = LoadedConfig {
         file: file.to_owned(),

@@ -4,7 +4,7 @@ use registry_client::types::Announced;
 
 use super::announce::Announce;
 use super::part::in_parts;
-use super::quota::{Beside, make_room};
+use super::quota::{PendingBatch, make_room};
 use super::{Decision, FileNames, refuse_wide, transact};
 use crate::claims::Claim;
 use crate::problem::Problem;
@@ -33,7 +33,13 @@ pub async fn dry_run(
     }
     let routes: Vec<_> = request.routes.iter().map(|(host, it)| (host, it)).collect();
     let source = (whose.tenant, whose.instance);
-    make_room(registry, request.quota, source, &routes, &Beside::default())?;
+    make_room(
+        registry,
+        request.quota,
+        source,
+        &routes,
+        &PendingBatch::default(),
+    )?;
     for part in in_parts(whose, &request.routes) {
         transact(registry, part.basis(), |listing| {
             part.claim(whose, files, listing, None)

@@ -13,7 +13,7 @@ use registry_client::types::Announced;
 
 use super::announce::Announce;
 use super::part::in_parts;
-use super::quota::{Beside, make_room, took};
+use super::quota::{PendingBatch, make_room, record_committed_usage};
 use super::renew::{Changing, Renewed, renew};
 use super::write::{Change, Verdict, write};
 use super::{FileNames, Unmade, refuse_wide};
@@ -113,7 +113,12 @@ impl Made {
             match verdict {
                 Verdict::Made { replaced } => {
                     changing.end(&Ok(revision));
-                    took(registry, &change.request.tenant, change.added, revision);
+                    record_committed_usage(
+                        registry,
+                        &change.request.tenant,
+                        change.added,
+                        revision,
+                    );
                     self.idle
                         .extend(replaced.filter(|it| Some(*it) != change.lease));
                     self.outcomes[change.place] = Ok(Announced {
@@ -168,7 +173,7 @@ fn next_group<'a>(
 ) -> Result<Vec<Change<'a>>, (usize, Problem)> {
     let mut group: Vec<Change<'a>> = Vec::new();
     let (mut basis, mut zones) = (Basis::default(), 0);
-    let mut beside = Beside::default();
+    let mut batch = PendingBatch::default();
     while let Some(mut change) = left.pop_front() {
         let is_first = group.is_empty();
         let is_alone = change.parts.len() != 1;
@@ -185,7 +190,7 @@ fn next_group<'a>(
         let request = change.request;
         let routes: Vec<_> = request.routes.iter().map(|(host, it)| (host, it)).collect();
         let whose = (&*request.tenant, &*request.instance);
-        match make_room(registry, request.quota, whose, &routes, &beside) {
+        match make_room(registry, request.quota, whose, &routes, &batch) {
             Ok(added) => change.added = added,
             Err(problem) if is_first => return Err((change.place, problem)),
             // Those before may be refused, and then there is.
@@ -194,7 +199,7 @@ fn next_group<'a>(
                 break;
             }
         }
-        beside.add(&change.added, &request.routes);
+        batch.add(&change.added, &request.routes);
         basis = together;
         group.push(change);
         if is_alone {

@@ -27,33 +27,34 @@ pub struct Quota {
     pub bytes: usize,
 }
 
-/// What other instances of a tenant add in the same transaction.
+/// The announcements of the tenant's other instances that will be committed in the same transaction.
+/// They count against the quota although the store does not have them yet.
 #[derive(Debug, Default)]
-pub(super) struct Beside<'a> {
+pub(super) struct PendingBatch<'a> {
     added: Vec<Added>,
     routes: Vec<&'a [(HostMatch, RouteSource)]>,
 }
 
-/// Whether there is room for what a tenant's source says of rules, by the view, what this router has
-/// committed since and what is to be committed with it. What it adds comes back, for [`took`]. To be
-/// called when it is the tenant's turn. `source` is an instance, or [`API_SOURCE`].
+/// Checks that a source's routes fit into the tenant's quota, and returns the usage that they add, for
+/// [`record_committed_usage`]. The check counts the view, this router's commits that the view still lacks,
+/// and the pending batch. The caller must hold the tenant's lock. `source` is an instance, or [`API_SOURCE`].
 pub(super) fn make_room(
     registry: &RouteRegistry,
     quota: Quota,
     (tenant, source): (&str, &str),
     routes: &[(&HostMatch, &RouteSource)],
-    beside: &Beside<'_>,
+    batch: &PendingBatch<'_>,
 ) -> Result<Added, Problem> {
     let view = registry.view();
     for (host, spec) in routes {
-        check_endpoints(&view, (tenant, source), host, &spec.endpoints, beside)?;
-        check_passthrough(&view, (tenant, source), host, spec, beside)?;
+        check_endpoints(&view, (tenant, source), host, &spec.endpoints, batch)?;
+        check_passthrough(&view, (tenant, source), host, spec, batch)?;
     }
     let added = added(&view, (tenant, source), routes);
     let mut earlier = registry
         .own_changes
         .added(tenant, view.revision(), Instant::now());
-    earlier.extend_from_slice(&beside.added);
+    earlier.extend_from_slice(&batch.added);
     // Instances that come at once announce the same names, and each counts once.
     let mut hosts: HashSet<&HostMatch> = earlier.iter().flat_map(|it| &it.hosts).collect();
     let mut instances: HashSet<&String> = earlier
@@ -80,15 +81,21 @@ pub(super) fn make_room(
     Ok(added)
 }
 
-impl<'a> Beside<'a> {
+impl<'a> PendingBatch<'a> {
     pub(super) fn add(&mut self, added: &Added, routes: &'a [(HostMatch, RouteSource)]) {
         self.added.push(added.clone());
         self.routes.push(routes);
     }
 }
 
-/// What [`make_room`] said was added is committed.
-pub(super) fn took(registry: &RouteRegistry, tenant: &str, added: Added, revision: Revision) {
+/// Records that the usage which [`make_room`] returned was committed at `revision`, so that it counts
+/// against the quota before the view has reached that revision.
+pub(super) fn record_committed_usage(
+    registry: &RouteRegistry,
+    tenant: &str,
+    added: Added,
+    revision: Revision,
+) {
     let followed = registry.view().revision();
     let now = Instant::now();
     registry
@@ -177,13 +184,13 @@ fn check_passthrough(
     (tenant, source): (&str, &str),
     host: &HostMatch,
     spec: &RouteSource,
-    beside: &Beside<'_>,
+    batch: &PendingBatch<'_>,
 ) -> Result<(), Problem> {
     let stored = view
         .sources(host)
         .iter()
         .filter(|it| *it.tenant == *tenant && *it.name != *source);
-    let pending = beside
+    let pending = batch
         .routes
         .iter()
         .copied()
@@ -209,10 +216,10 @@ fn check_endpoints(
     (tenant, source): (&str, &str),
     host: &HostMatch,
     endpoints: &[SocketAddr],
-    beside: &Beside<'_>,
+    batch: &PendingBatch<'_>,
 ) -> Result<(), Problem> {
     let (mut before, mut after) = (BTreeSet::new(), BTreeSet::from_iter(endpoints));
-    let others = beside.routes.iter().copied().flatten();
+    let others = batch.routes.iter().copied().flatten();
     after.extend(
         others
             .filter(|it| it.0 == *host)

@@ -8,7 +8,7 @@ use config::route::HostMatch;
 use registry_client::hex::to_hex;
 use registry_client::types;
 
-use super::quota::{Beside, Quota, make_room, took};
+use super::quota::{PendingBatch, Quota, make_room, record_committed_usage};
 use super::{Decision, FileNames, judge, of_newer_version, refuse_wide, transact};
 use crate::claims::{Basis, Claim};
 use crate::keys::{self, API_SOURCE};
@@ -82,7 +82,7 @@ pub async fn put_route(
         request.quota,
         (tenant, API_SOURCE),
         &routes,
-        &Beside::default(),
+        &PendingBatch::default(),
     )?;
     refuse_wide(&registry.view(), claim, request.by_operator)?;
     let lease = match request.source.time_to_live() {
@@ -113,7 +113,7 @@ pub async fn put_route(
     })
     .await;
     if let Ok((revision, _)) = &result {
-        took(registry, tenant, added, *revision);
+        record_committed_usage(registry, tenant, added, *revision);
     }
     drop(turn);
     let (revision, before) = match result {
