@@ -48,7 +48,7 @@ use registry::shared::RouteRegistry;
 
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 use crate::tls::Cache;
 pub use check::check;
 use context::Context;

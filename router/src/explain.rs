@@ -31,14 +31,14 @@ use crate::forward::{
     Answer, Edits, Ids, Message, allowed_upgrade, decide, passthrough_route, policy,
     reported_client,
 };
-use crate::host::Host;
-use crate::http1::FieldSlots;
-use crate::http1::head::{Framing, RequestHead, parse_request};
-use crate::http1::rewrite::{Forwarding, request_head};
+use crate::route::snapshot::Snapshot;
 use crate::route::{Origin, RouteTarget};
 use crate::settings::Settings;
-use crate::snapshot::Snapshot;
 use crate::tls::CertEntry;
+use crate::wire::host::Host;
+use crate::wire::http1::FieldSlots;
+use crate::wire::http1::head::{Framing, RequestHead, parse_request};
+use crate::wire::http1::rewrite::{Forwarding, request_head};
 
 /// What happens to a request, step by step; steps that are not reached are `None` or empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -13,6 +13,7 @@ mod pressure;
 mod queue;
 mod share;
 mod tenant;
+pub(crate) mod traffic;
 mod usage;
 
 pub(crate) use account::{Account, Accounts, Claim, Shared};

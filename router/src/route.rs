@@ -1,9 +1,11 @@
 //! From the host of a request to the upstream that owns it.
 //!
 //! Pure: no I/O, no clock. A [`RouteTable`] that is published is never changed; a copy of it is,
-//! which shares what stays as it was.
+//! which shares what stays as it was. A [`snapshot`] joins the tables with the certificates and settings
+//! that are in force at the same time.
 
 mod shards;
+pub mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -1,12 +1,14 @@
 //! What the request path reads of `router.yaml`.
 
+pub mod error_pages;
+
 use std::net::{IpAddr, SocketAddr};
 
 use config::net::IpRange;
 use config::router::{Limits, RedirectStatus, Timeouts, Tracing, TrustedCdn};
 
-use crate::error_pages::ErrorPages;
-use crate::http1::head::HeadLimits;
+use self::error_pages::ErrorPages;
+use crate::wire::http1::head::HeadLimits;
 
 /// Settings that may change while connections live.
 #[derive(Clone, Debug)]

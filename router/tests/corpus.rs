@@ -10,12 +10,12 @@ use config::guard::{GuardConfig, PeerFile};
 use config::registrar::RegistrarConfig;
 use config::route::RouteFile;
 use config::router::RouterConfig;
-use router::http1::FieldSlots;
-use router::http1::body::{BodyDecoder, Event};
-use router::http1::fuzz;
-use router::http1::head::{Framing, HeadLimits, parse_request};
-use router::http1::response::{RequestKind, parse_response};
-use router::proxy_protocol;
+use router::wire::http1::FieldSlots;
+use router::wire::http1::body::{BodyDecoder, Event};
+use router::wire::http1::fuzz;
+use router::wire::http1::head::{Framing, HeadLimits, parse_request};
+use router::wire::http1::response::{RequestKind, parse_response};
+use router::wire::proxy_protocol;
 
 /// The limits that the invariants use.
 const LIMITS: HeadLimits = HeadLimits {
@@ -112,21 +112,23 @@ fn pem_files() {
 
 #[test]
 fn http3_streams() {
-    use router::http3::fuzz::stream;
+    use router::wire::http3::fuzz::stream;
     replay("http3_stream", |data| drop(stream(data)), stream);
 }
 
 #[test]
 fn header_blocks() {
     let parse = |data: &[u8]| {
-        router::hpack::fuzz(data);
+        router::wire::hpack::fuzz(data);
     };
-    replay("header_block", parse, |data| {
-        match router::hpack::fuzz(data) {
+    replay(
+        "header_block",
+        parse,
+        |data| match router::wire::hpack::fuzz(data) {
             true => "accepted".into(),
             false => "refused-no-path".into(),
-        }
-    });
+        },
+    );
 }
 
 #[test]

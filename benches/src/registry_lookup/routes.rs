@@ -13,9 +13,9 @@ use config::route::{HostMatch, UpstreamProtocol};
 use hashbrown::HashMap;
 use registry::route::{RegistryEndpoint, RegistryRoute, RegistryUpdate, RouteChange};
 use router::control::Control;
-use router::host::Host;
 use router::observe::metrics::Metrics;
 use router::route::RouteTarget;
+use router::wire::host::Host;
 use tempfile::TempDir;
 
 /// Changes per batch while a table is filled.

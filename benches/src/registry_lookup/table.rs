@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use nix::time::{ClockId, clock_gettime};
 use registry::route::{RegistryUpdate, RouteChange};
-use router::host::Host;
 use router::route::RouteTable;
+use router::wire::host::Host;
 
 use super::record::Measured;
 use super::routes::{Tables, name, route, rule};

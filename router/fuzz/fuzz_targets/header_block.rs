@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    router::hpack::fuzz(data);
+    router::wire::hpack::fuzz(data);
 });

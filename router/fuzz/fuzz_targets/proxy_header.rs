@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| router::proxy_protocol::fuzz(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| router::wire::proxy_protocol::fuzz(data));

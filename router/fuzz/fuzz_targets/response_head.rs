@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| router::http1::fuzz::response_head(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| router::wire::http1::fuzz::response_head(data));

@@ -12,7 +12,7 @@ use instant_acme::ExternalAccountKey;
 use registry::acme::{Ca, EncryptionKeys};
 use rustls::ClientConfig;
 
-use crate::state_files::write_private;
+use crate::system::state_files::write_private;
 
 /// The settings that each CA has its own of.
 #[derive(Clone, Copy)]

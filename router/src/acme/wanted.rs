@@ -7,9 +7,9 @@ use config::router::AcmeConfig;
 use registry::acme::{Name, OPERATOR, Records};
 
 use super::timing::Validity;
-use crate::host::Host;
+use crate::route::snapshot::Snapshot;
 use crate::route::{Origin, RouteTarget};
-use crate::snapshot::Snapshot;
+use crate::wire::host::Host;
 
 /// The tenant of a name that only needs its DNS-01 records removed. No real tenant has this name.
 pub(super) const CLEANUP: &str = "@cleanup";

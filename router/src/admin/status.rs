@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::Admin;
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 use crate::upstream::Upstream;
 use table::Selection;
 

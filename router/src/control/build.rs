@@ -25,11 +25,11 @@ use super::names;
 use super::resolver::Addresses;
 use super::standing::{self, Authorities, Before, Candidate, Ended};
 use super::uncovered;
-use crate::error_pages::ErrorPages;
 use crate::observe::metrics::SnapshotSize;
+use crate::route::snapshot::Snapshot;
 use crate::route::{RouteTable, RouteTarget};
 use crate::settings::Settings;
-use crate::snapshot::Snapshot;
+use crate::settings::error_pages::ErrorPages;
 use crate::tls::{
     AcmeNames, Cache, CertificateStore, FIRST_CERTIFICATE, First, SharedTickets, TlsPolicy,
     help_for,

@@ -26,7 +26,7 @@ use registry_client::hex::to_hex;
 use serde::{Deserialize, Serialize};
 
 use super::resolver::Addresses;
-use crate::state_files::create_directory;
+use crate::system::state_files::create_directory;
 
 /// Of what is written. What reads the next one reads this one as well, or a broken file takes a host
 /// off the air with an upgrade.

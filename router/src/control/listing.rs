@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use config::route::{HostMatch, RoutePolicy};
 use serde::Serialize;
 
+use crate::route::snapshot::Snapshot;
 use crate::route::{Origin, RouteTarget};
-use crate::snapshot::Snapshot;
 use crate::upstream::Upstream;
 
 /// One rule and where it leads.

@@ -37,7 +37,7 @@ use super::superseded::Superseded;
 use super::unavailable::Unavailable;
 use super::uncovered::{self, Uncovered};
 use crate::observe::metrics::{Metrics, RegistrySize};
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 use crate::tls::SharedTickets;
 use crate::upstream::health::HealthUpdate;
 

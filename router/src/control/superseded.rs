@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Control;
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 
 /// How many are looked at with each new one: more than one, so that the number falls.
 const LOOKS: usize = 4;

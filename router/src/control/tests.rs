@@ -19,9 +19,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::build::build_once;
 use super::watch::watch;
 use super::{Control, Outcome, Refused};
-use crate::host::Host;
 use crate::observe::metrics::Metrics;
 use crate::upstream::Upstream;
+use crate::wire::host::Host;
 
 /// A folder with `router.yaml`, one route file and one certificate.
 pub(crate) struct Files(TempDir);

@@ -168,7 +168,7 @@ fn covers(zones: &BTreeSet<HostMatch>, host: &HostMatch) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::Host;
+    use crate::wire::host::Host;
 
     fn zones(tenant: &str, patterns: &[&str]) -> (Arc<str>, BTreeSet<HostMatch>) {
         (

@@ -10,7 +10,7 @@ use config::router::RouterConfig;
 use super::Control;
 use super::files::{FileRule, FileRules};
 use crate::route::Origin;
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 use crate::tls::{CertificateStore, FIRST_CERTIFICATE};
 
 /// Names that are kept for whoever asks; the rest is counted.

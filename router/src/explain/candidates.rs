@@ -4,8 +4,8 @@ use config::net::HostName;
 use config::route::HostMatch;
 use serde::Serialize;
 
-use crate::host::Host;
 use crate::route::RouteTable;
+use crate::wire::host::Host;
 
 /// A rule that could take a host, whether it exists or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

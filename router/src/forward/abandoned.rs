@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::delegate::delegate_writes;
+use crate::system::delegate::delegate_writes;
 
 // RFC 9113, sections 3.4, 4.1 and 6.1.
 const PREFACE: usize = 24;

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
-use crate::fairness;
+use crate::system::fairness;
 use crate::worker::{ClientSocket, MOST_BYTES, READ_BYTES};
 
 /// The most ciphertext that waits for a client: one read of a body, and the head before it.

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::http1::rewrite::Forwarding;
 use crate::observe::access_log::Tls;
 use crate::tls::CertEntry;
 use crate::upstream::PrivateSlot;
+use crate::wire::http1::rewrite::Forwarding;
 use crate::worker::ClientSocket;
 
 /// A client whose TLS handshake is done.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::respond::Answer;
-use crate::host::Host;
 use crate::route::RouteTarget;
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 use crate::tls::CertEntry;
+use crate::wire::host::Host;
 
 /// Where a request goes, by the host it names. `host` is the authority without its port.
 ///

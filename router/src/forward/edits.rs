@@ -7,7 +7,7 @@ use config::route::{HeaderRules, RoutePolicy};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::ids::Ids;
-use crate::http1::rewrite::FieldSink;
+use crate::wire::http1::rewrite::FieldSink;
 
 const HSTS: &str = "strict-transport-security";
 const ALT_SVC: &str = "alt-svc";

@@ -24,10 +24,10 @@ use super::peer::{Downstream, Endpoint, Request};
 use super::respond::Answer;
 use super::transfer::{Awaited, Probe, Transfer};
 use super::verdict::verdict;
-use crate::http1::head::Framing;
 use crate::limits::Limit;
 use crate::limits::buffers::RECEIVE_BYTES;
 use crate::upstream::{self, Admitted};
+use crate::wire::http1::head::Framing;
 
 /// Informational responses to one request. Beyond these, more than one a second count as a flood.
 const MOST_INFORMATIONAL: u64 = 16;

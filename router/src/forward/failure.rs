@@ -3,10 +3,10 @@
 use std::io;
 
 use super::respond::Answer;
-use crate::http1::body::BodyFault;
-use crate::http1::response::Fault;
 use crate::limits::Limit;
 use crate::upstream;
+use crate::wire::http1::body::BodyFault;
+use crate::wire::http1::response::Fault;
 
 /// Whether an endpoint has closed before it read all that it was sent: then its kernel resets the
 /// connection, which says nothing about the answer that it sent before (RFC 9112, section 9.6).

@@ -22,17 +22,17 @@ use super::peer::{Facts, Request};
 use super::policy::{self, RequestSettings};
 use super::respond::Answer;
 use super::upgrade::allowed_upgrade;
-use crate::http1::FieldSlots;
-use crate::http1::head::{RequestHead, Version, parse_request};
-use crate::http1::refusal::Refusal;
-use crate::http1::response::RequestKind;
-use crate::http1::rewrite;
-use crate::http1::scan::HeadScanner;
-use crate::http1::target;
 use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
 use crate::upstream::Admitted;
+use crate::wire::http1::FieldSlots;
+use crate::wire::http1::head::{RequestHead, Version, parse_request};
+use crate::wire::http1::refusal::Refusal;
+use crate::wire::http1::response::RequestKind;
+use crate::wire::http1::rewrite;
+use crate::wire::http1::scan::HeadScanner;
+use crate::wire::http1::target;
 use crate::worker::{SILENCE, Worker};
 
 /// One client connection.

@@ -8,11 +8,11 @@ use http::{HeaderMap, HeaderValue, Method};
 
 use super::raw_paths::RawPath;
 use super::respond::Answer;
-use crate::http1::head::{Framing, declared_length};
-use crate::http1::host::HostPort;
-use crate::http1::rewrite::{self, Forwarding};
-use crate::http1::target::is_target;
 use crate::observe::access_log::RequestLine;
+use crate::wire::http1::head::{Framing, declared_length};
+use crate::wire::http1::host::HostPort;
+use crate::wire::http1::rewrite::{self, Forwarding};
+use crate::wire::http1::target::is_target;
 
 /// The host a request is for: `:authority`, or Host where that is absent. Both must agree (RFC
 /// 9113, section 8.3.1).

@@ -16,12 +16,12 @@ use super::peer::Peer as _;
 use super::respond::Answer;
 use super::stream;
 use super::upload_credit::UploadCredit;
-use crate::http3::control::{self, LAST_STREAM, Opened, Unidirectional};
-use crate::http3::error::{Code, Error};
 use crate::limits::Pressure;
 use crate::observe::metrics::ClientProtocol::Http3;
 use crate::quic::{Driver, Ended, Stream};
 use crate::timers::{Timer, millis};
+use crate::wire::http3::control::{self, LAST_STREAM, Opened, Unidirectional};
+use crate::wire::http3::error::{Code, Error};
 use crate::worker::{READ_BYTES, SILENCE, Worker};
 
 /// Keeps a connection with a silent request open. NATs forget UDP flows after 30 s, and browsers give up after as long.

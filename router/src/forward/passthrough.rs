@@ -20,13 +20,13 @@ use super::policy::{self, RequestSettings};
 use super::respond::Answer;
 use super::transfer::Transfer;
 use super::verdict::verdict;
-use crate::http1::head::Framing;
 use crate::observe::metrics::ClientProtocol;
-use crate::postgres;
-use crate::proxy_protocol::{self, Addresses};
 use crate::route::RouteTarget;
 use crate::timers::Timer;
 use crate::upstream::{Admitted, Reuse, Stream};
+use crate::wire::http1::head::Framing;
+use crate::wire::postgres;
+use crate::wire::proxy_protocol::{self, Addresses};
 use crate::worker::{ClientSocket, Worker};
 
 /// Fatal alerts, each a record of its own (RFC 8446, section 6).

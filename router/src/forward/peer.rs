@@ -16,13 +16,13 @@ use super::failure::Failure;
 use super::h2_request::fields;
 use super::policy::RequestSettings;
 use super::respond::Answer;
-use crate::http1::head::Framing;
-use crate::http1::is_forbidden_in_trailers;
-use crate::http1::response::{RequestKind, ResponseFraming, ResponseHead};
-use crate::http1::rewrite::{self, FieldSink};
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
 use crate::upstream::{Active, Gate, authenticates_connection};
+use crate::wire::http1::head::Framing;
+use crate::wire::http1::is_forbidden_in_trailers;
+use crate::wire::http1::response::{RequestKind, ResponseFraming, ResponseHead};
+use crate::wire::http1::rewrite::{self, FieldSink};
 use crate::worker::Worker;
 
 /// An admitted request.

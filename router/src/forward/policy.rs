@@ -12,13 +12,13 @@ use tokio::time::{Sleep, sleep};
 
 use super::failure::Failure;
 use super::respond::Answer;
-use crate::http1::head::Framing;
 use crate::limits::Limit;
 use crate::limits::clients::{ClientLimit, ClientPermit};
+use crate::limits::traffic::nanoseconds;
 use crate::route::RouteTarget;
 use crate::settings::Settings;
-use crate::traffic::nanoseconds;
 use crate::upstream::{Admitted, Gate};
+use crate::wire::http1::head::Framing;
 
 /// The settings of one admitted request: the operator's, as its route narrows them.
 pub(crate) struct RequestSettings {

@@ -20,9 +20,9 @@ use bytes::{Buf, BytesMut};
 use http::Request;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::delegate::delegate_writes;
-use crate::hpack;
-use crate::http1::target;
+use crate::system::delegate::delegate_writes;
+use crate::wire::hpack;
+use crate::wire::http1::target;
 
 // RFC 9113, sections 3.4, 4.1, 4.2, 6.2 and 6.10.
 const PREFACE: usize = 24;

@@ -6,8 +6,8 @@ use http::header::{self, CONTENT_LENGTH, CONTENT_TYPE, DATE};
 use http::{HeaderValue, Response, StatusCode};
 
 use super::edits::{Edits, Message};
-use crate::error_pages::ErrorPages;
 use crate::limits::Limit;
+use crate::settings::error_pages::ErrorPages;
 use crate::worker::Worker;
 
 /// Seconds after which a client that was over a limit may try again: a rate refills within one.

@@ -17,7 +17,7 @@ use super::log::Transaction;
 use super::peer::{ClientStream, Facts, Request};
 use super::policy;
 use super::respond::Answer;
-use crate::http1::head::Framing;
+use crate::wire::http1::head::Framing;
 use crate::worker::Worker;
 
 /// Room for a usual request head.

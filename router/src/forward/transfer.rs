@@ -7,9 +7,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::failure::Failure;
+use crate::limits::traffic::Dropped;
 use crate::limits::{Claim, Limit, Pressure, Shared};
 use crate::timers::{TICK, Timer, millis};
-use crate::traffic::Dropped;
 use crate::upstream::Gate;
 
 /// Milliseconds until the first measurement, in which the buffers of a blocked transfer fill.

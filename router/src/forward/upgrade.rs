@@ -1,6 +1,6 @@
 //! Which request may ask to switch protocols, as WebSocket and SPDY/3.1 (kubectl exec and port-forward) do.
 
-use crate::http1::head::{RequestHead, Version};
+use crate::wire::http1::head::{RequestHead, Version};
 
 /// The protocol a request may switch to, if it asks for one that the configuration lists. A
 /// request with a body, or of HTTP/1.0, goes on as plain HTTP.
@@ -18,8 +18,8 @@ pub(crate) fn allowed_upgrade<'b>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http1::FieldSlots;
-    use crate::http1::head::{HeadLimits, parse_request};
+    use crate::wire::http1::FieldSlots;
+    use crate::wire::http1::head::{HeadLimits, parse_request};
 
     /// What a request of these lines may switch to where `SPDY/3.1` is listed.
     fn allowed(lines: &str) -> Option<String> {

@@ -8,8 +8,8 @@ use hashbrown::HashMap;
 
 use super::pressure::{MemoryShare, Pressure};
 use super::queue::Queue;
+use super::traffic::{Dropped, Traffic};
 use super::{Tenant, is_within_share};
-use crate::traffic::{Dropped, Traffic};
 
 /// A resource of a worker that tenants claim.
 #[derive(Clone, Copy, Debug)]

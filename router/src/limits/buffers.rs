@@ -8,7 +8,7 @@ use nix::sys::socket::{getsockopt, setsockopt};
 use nix::{getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
 use socket2::SockRef;
 
-use crate::tcp_info::TcpInfo;
+use crate::system::tcp_info::TcpInfo;
 
 /// What the kernel accepts beyond what it can send now. Bytes in flight do not count, so this does not limit throughput.
 const UNSENT_BYTES: u32 = 128 << 10;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use crate::traffic::EPOCH;
+use super::traffic::EPOCH;
 
 /// Lines about one tenant in a minute.
 const MAX_LINES: u64 = 100;

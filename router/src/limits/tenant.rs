@@ -8,8 +8,8 @@ use config::limits::{TenantLimits, TrafficLimits};
 use config::router::Limits;
 
 use super::clients::Clients;
+use super::traffic::Meter;
 use super::{Limit, Usage};
-use crate::traffic::Meter;
 
 /// Seconds between two warnings about the same tenant.
 const WARNING_INTERVAL: u64 = 60;

@@ -12,12 +12,12 @@ use rustls::{HandshakeKind, ProtocolVersion};
 use super::{proxied, refused_names};
 use crate::forward::passthrough::{self, Passing, Start};
 use crate::forward::{self, Batched, Client};
-use crate::host::Host;
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::Handshake;
 use crate::route::RouteTarget;
 use crate::timers::Timer;
 use crate::tls::{AcceptError, Hello, accept};
+use crate::wire::host::Host;
 use crate::worker::{ClientSocket, Worker};
 
 /// A connection whose handshake is done.

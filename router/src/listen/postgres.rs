@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 use super::https::{passthrough_route, step};
 use super::proxied;
 use crate::forward::passthrough::{self, Passing, Start};
-use crate::postgres::{self, ACCEPTED, DECLINED, GSSENC_REQUEST, SSL_REQUEST};
 use crate::tls::{AcceptError, Hello};
+use crate::wire::postgres::{self, ACCEPTED, DECLINED, GSSENC_REQUEST, SSL_REQUEST};
 use crate::worker::{ClientSocket, Worker};
 
 pub(crate) async fn serve(mut tcp: ClientSocket, peer: SocketAddr, worker: Rc<Worker>) {

@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::ClientProtocol;
-use crate::proxy_protocol::{Addresses, Invalid, MAX_NEEDED, parse};
 use crate::timers::Timer;
+use crate::wire::proxy_protocol::{Addresses, Invalid, MAX_NEEDED, parse};
 use crate::worker::{ClientSocket, Worker};
 
 /// The connection is to be closed.

@@ -13,15 +13,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::proxied;
 use crate::forward::{Answer, linger, request_line};
-use crate::http1::FieldSlots;
-use crate::http1::head::parse_request;
-use crate::http1::refusal::Refusal;
-use crate::http1::scan::HeadScanner;
-use crate::http1::target;
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::ClientProtocol;
 use crate::settings::Settings;
 use crate::timers::Timer;
+use crate::wire::http1::FieldSlots;
+use crate::wire::http1::head::parse_request;
+use crate::wire::http1::refusal::Refusal;
+use crate::wire::http1::scan::HeadScanner;
+use crate::wire::http1::target;
 use crate::worker::{ClientSocket, Worker};
 
 /// Serves one connection: redirects one request after another.

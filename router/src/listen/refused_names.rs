@@ -4,9 +4,9 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::host::Host;
 use crate::route::RouteTable;
 use crate::tls::FIRST_CERTIFICATE;
+use crate::wire::host::Host;
 
 /// Names of one kind that are told in a period, at most. None is told twice in one.
 const MOST: usize = 10;

@@ -16,8 +16,8 @@ use std::time::{Duration, SystemTime};
 
 use super::logging::Output;
 use super::metrics::{ClientProtocol, Shard};
+use crate::limits::traffic::Dropped;
 use crate::limits::{Account, Claim, Shared};
-use crate::traffic::Dropped;
 use value::{Timestamps, Value as _};
 
 /// Target of the tracing events, and so the value of `target` in each line.

@@ -28,7 +28,7 @@ use registry::metrics::RegistryMetrics;
 use super::acme::AcmeMetrics;
 use super::counters::{HISTOGRAM_BUCKETS, HISTOGRAM_LOW};
 use crate::limits::Tenants;
-use crate::traffic::status_class;
+use crate::limits::traffic::status_class;
 
 const STATUS_CLASSES: [&str; 6] = ["other", "1xx", "2xx", "3xx", "4xx", "5xx"];
 

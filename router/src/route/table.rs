@@ -14,8 +14,8 @@ use config::route::{HostMatch, RoutePolicy};
 use foldhash::fast::RandomState;
 
 use super::shards::Shards;
-use crate::host::Host;
 use crate::upstream::Upstream;
+use crate::wire::host::Host;
 
 /// Host rules and where they lead.
 ///

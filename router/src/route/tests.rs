@@ -9,8 +9,8 @@ use config::route::{HostMatch, UpstreamProtocol};
 use proptest::prelude::*;
 
 use super::{Origin, RouteTable, RouteTarget};
-use crate::host::{Host, InvalidHost};
 use crate::upstream::{Retired, Upstream};
+use crate::wire::host::{Host, InvalidHost};
 
 fn upstream() -> Arc<Upstream> {
     Arc::new(Upstream {

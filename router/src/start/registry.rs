@@ -39,7 +39,7 @@ use super::tickets::TicketFeed;
 use super::vital::{Part, Vital};
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
-use crate::state_files::create_directory;
+use crate::system::state_files::create_directory;
 
 /// How long a start waits for the first routes. With etcd out of reach and none known from before,
 /// the router serves what files say and is not ready.

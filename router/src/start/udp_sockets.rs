@@ -14,7 +14,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use super::process::Process;
 use crate::quic::steering;
-use crate::state_files::write_private;
+use crate::system::state_files::write_private;
 
 /// What a socket asks for. `net.core.rmem_max` and `wmem_max` cap it.
 const BUFFER_BYTES: usize = 4 << 20;

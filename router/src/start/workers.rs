@@ -26,7 +26,7 @@ use crate::limits::{Budget, buffers};
 use crate::listen;
 use crate::observe::access_log::LogSender;
 use crate::observe::metrics::{Listener, Metrics};
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 use crate::timers::TICK;
 use crate::worker::Worker;
 

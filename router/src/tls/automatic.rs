@@ -11,7 +11,7 @@ use rustls::crypto::aws_lc_rs;
 use super::certificate::PairSource;
 use super::store::unix_time;
 use super::{CertEntry, CertificateStore, ServedCertificate, TlsPolicy};
-use crate::host::Host;
+use crate::wire::host::Host;
 
 type Entries = HashMap<Box<str>, Arc<CertEntry>, foldhash::fast::RandomState>;
 

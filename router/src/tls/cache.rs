@@ -14,7 +14,7 @@ use certificates::pem::read_key;
 use registry_client::hex::to_hex;
 
 use super::{AutomaticCertificates, ServedCertificate};
-use crate::state_files::{create_directory, write_private};
+use crate::system::state_files::{create_directory, write_private};
 
 /// A host name may have 253 characters, and a file name with its suffixes only 255.
 const LONGEST_STEM: usize = 200;

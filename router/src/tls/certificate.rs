@@ -13,7 +13,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 use super::error::{Warning, WarningKind};
-use crate::host::Host;
+use crate::wire::host::Host;
 
 /// Every scheme a served key may sign with (RFC 8446, section 4.2.3).
 const SCHEMES: [SignatureScheme; 10] = [

@@ -9,7 +9,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::certificate::ServedCertificate;
-use crate::host::Host;
+use crate::wire::host::Host;
 
 /// The certificates that serve a name, and the configuration that shows the first.
 pub struct CertEntry {

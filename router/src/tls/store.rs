@@ -25,7 +25,7 @@ use super::entry::CertEntry;
 use super::error::{CertificateErrors, Warning, WarningKind};
 use super::policy::{Foundation, TlsPolicy};
 use super::tickets::SharedTickets;
-use crate::host::Host;
+use crate::wire::host::Host;
 use assembly::Assembly;
 pub use notes::{LoadNotes, ReadPair, RefusedPair};
 use read::{Loaded, load_pairs, revive};

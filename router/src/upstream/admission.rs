@@ -14,12 +14,12 @@ use hashbrown::HashMap;
 use tokio::time::timeout;
 
 use super::endpoint::Upstream;
+use crate::limits::traffic::{EPOCH, nanoseconds};
 use crate::limits::{
     Account, Accounts, Budget, Claim, Limit, Shared, Slots, Tenant, Usage, is_within_share,
 };
 use crate::observe::metrics::Shard;
 use crate::settings::Settings;
-use crate::traffic::{EPOCH, nanoseconds};
 
 /// A shorter wait only smooths a burst, and is not reported.
 const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);

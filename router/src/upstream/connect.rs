@@ -14,8 +14,8 @@ use super::presence;
 use super::read_ahead::ReadAhead;
 use super::stream::Stream;
 use crate::limits::{Limit, buffers};
-use crate::proxy_protocol;
 use crate::tls::UpstreamTls;
+use crate::wire::proxy_protocol;
 
 /// How long an endpoint may take to reject the router's certificate, beyond the time that the handshake took.
 const REJECTION_WAIT: Duration = Duration::from_millis(250);

@@ -17,7 +17,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::stream::Stream;
-use crate::tcp_info::TcpInfo;
+use crate::system::tcp_info::TcpInfo;
 
 /// Shorter than that, a host that is only busy would be taken for one that is gone.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 
-use crate::delegate::delegate_writes;
+use crate::system::delegate::delegate_writes;
 
 const AHEAD_BYTES: usize = 64 * 1024;
 

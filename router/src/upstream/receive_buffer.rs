@@ -10,7 +10,7 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 
 use crate::limits::{Account, Claim, Shared, buffers};
-use crate::tcp_info::TcpInfo;
+use crate::system::tcp_info::TcpInfo;
 
 /// Up to this round trip, the fixed buffer carries 2 Gbit/s.
 const NEARBY: Duration = Duration::from_micros(500);

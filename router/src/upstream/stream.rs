@@ -9,8 +9,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use super::read_ahead::ReadAhead;
-use crate::fairness;
 use crate::limits::buffers;
+use crate::system::fairness;
 
 /// A connection to an endpoint.
 pub(crate) enum Stream {

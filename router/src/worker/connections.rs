@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{ClientSocket, READ_BYTES};
+use crate::limits::traffic::Dropped;
 use crate::limits::{Claim, Pressure, Shared, buffers, fair_order};
-use crate::tcp_info::TcpInfo;
+use crate::system::tcp_info::TcpInfo;
 use crate::timers::Timers;
-use crate::traffic::Dropped;
 
 /// Sockets that are measured in one tick. Each takes a system call.
 const MAX_MEASURED: usize = 500;

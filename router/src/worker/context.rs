@@ -14,8 +14,8 @@ use super::connections::Connections;
 use crate::limits::Budget;
 use crate::observe::access_log::Logger;
 use crate::observe::metrics::{Listener, Shard};
+use crate::route::snapshot::Snapshot;
 use crate::settings::Settings;
-use crate::snapshot::Snapshot;
 use crate::timers::Timers;
 use crate::upstream::Pools;
 

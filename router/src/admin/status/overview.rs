@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::problems::{Severity, problems};
 use super::{EndpointCounts, View, certificates, tenants};
 use crate::control::Outcome;
+use crate::limits::traffic::Traffic;
 use crate::observe::acme::NameState;
-use crate::traffic::Traffic;
 
 pub(super) fn overview(view: &View<'_>) -> Value {
     let admin = view.admin;

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::table::{Selection, contains};
 use super::{Health, View};
-use crate::host::Host;
 use crate::route::{Origin, RouteTarget};
+use crate::wire::host::Host;
 
 /// Endpoints that a row lists, the failing ones first.
 const SHOWN_ENDPOINTS: usize = 6;

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::table::Selection;
 use super::{EndpointCounts, View, routes};
+use crate::limits::traffic::{Reading, Traffic};
 use crate::limits::{Limit, Tenant};
-use crate::traffic::{Reading, Traffic};
 
 /// The routes of one tenant, counted.
 pub(super) struct Summary<'a> {

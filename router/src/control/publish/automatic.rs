@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Control, lock};
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
 use crate::tls::{Challenges, ServedCertificate};
 
 impl Control {

@@ -9,8 +9,8 @@ use registry::route::ExclusiveZones;
 
 use super::{Control, lock};
 use crate::route::RouteTarget;
-use crate::snapshot::Snapshot;
-use crate::state_files::write_private;
+use crate::route::snapshot::Snapshot;
+use crate::system::state_files::write_private;
 
 const FILE: &str = "withdrawn-routes.json";
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,10 +8,10 @@ use registry_client::types::{Tls, Trust};
 
 use super::{Files, upstream};
 use crate::control::{Control, LeftOutReason};
-use crate::host::Host;
 use crate::observe::metrics::Metrics;
 use crate::route::Origin;
-use crate::snapshot::Snapshot;
+use crate::route::snapshot::Snapshot;
+use crate::wire::host::Host;
 
 pub(super) fn host(text: &str) -> HostMatch {
     HostMatch::parse(text).unwrap()

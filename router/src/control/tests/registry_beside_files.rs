@@ -204,7 +204,7 @@ fn a_reload_keeps_the_registrys_objects() {
     let control = files.control();
     announce(&control, "globex", "shop.example.org");
     let before = control.published().load_full();
-    let of = |snapshot: &crate::snapshot::Snapshot| {
+    let of = |snapshot: &crate::route::snapshot::Snapshot| {
         std::sync::Arc::as_ptr(snapshot.routes.get(&host("shop.example.org")).unwrap())
     };
     files.write(

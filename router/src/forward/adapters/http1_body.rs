@@ -8,8 +8,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::forward::peer::{Closed, Piece, Trailers};
-use crate::http1::body::{self, BodyDecoder, BodyFault, Decoded, Event};
-use crate::http1::is_forbidden_in_trailers;
+use crate::wire::http1::body::{self, BodyDecoder, BodyFault, Decoded, Event};
+use crate::wire::http1::is_forbidden_in_trailers;
 use crate::worker::{Buffers, LARGE_BYTES, READ_BYTES};
 
 /// Takes a body's payload out of its framing.

@@ -13,10 +13,10 @@ use crate::forward::edits::{Edits, Message};
 use crate::forward::failure::Failure;
 use crate::forward::h2_request::fields;
 use crate::forward::peer::{Closed, Downstream, Head, Peer, Piece, Request};
-use crate::http1::body::BodyDecoder;
-use crate::http1::head::Version;
-use crate::http1::response::ResponseFraming;
-use crate::http1::rewrite::{self, ClientPersistence};
+use crate::wire::http1::body::BodyDecoder;
+use crate::wire::http1::head::Version;
+use crate::wire::http1::response::ResponseFraming;
+use crate::wire::http1::rewrite::{self, ClientPersistence};
 
 pub(in crate::forward) struct Http1Client<'a, C> {
     request: &'a Request<'a>,

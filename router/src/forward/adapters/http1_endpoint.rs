@@ -10,13 +10,13 @@ use crate::forward::attempts::{Attempts, Reached};
 use crate::forward::failure::{Failure, is_early_close};
 use crate::forward::peer::{Closed, Endpoint, Head, Peer, Piece, Request};
 use crate::forward::respond::Answer;
-use crate::http1::FieldSlots;
-use crate::http1::body::BodyDecoder;
-use crate::http1::head::Framing;
-use crate::http1::response::parse_response;
 use crate::limits::buffers;
-use crate::tcp_info::TcpInfo;
+use crate::system::tcp_info::TcpInfo;
 use crate::upstream::{Active, Lease, Reuse};
+use crate::wire::http1::FieldSlots;
+use crate::wire::http1::body::BodyDecoder;
+use crate::wire::http1::head::Framing;
+use crate::wire::http1::response::parse_response;
 
 /// Milliseconds from a response's head to its end, beyond which the connection is not pooled. If NGINX has reloaded
 /// meanwhile, its old worker would send the next request to pods that are gone.

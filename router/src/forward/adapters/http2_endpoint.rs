@@ -16,11 +16,11 @@ use crate::forward::failure::Failure;
 use crate::forward::h2_request::fields;
 use crate::forward::peer::{Closed, Endpoint, Head, Peer, Piece, Request, Trailers};
 use crate::forward::respond::Answer;
-use crate::http1::head::{Framing, declared_length};
-use crate::http1::response::{Fault, RequestKind, ResponseFraming};
-use crate::http1::rewrite::{self, FieldSink, Forwarding};
-use crate::http1::target;
 use crate::upstream::{Active, Http2Lease};
+use crate::wire::http1::head::{Framing, declared_length};
+use crate::wire::http1::response::{Fault, RequestKind, ResponseFraming};
+use crate::wire::http1::rewrite::{self, FieldSink, Forwarding};
+use crate::wire::http1::target;
 use crate::worker::MOST_BYTES;
 
 /// An acknowledgement this soon after a request may be for earlier data.

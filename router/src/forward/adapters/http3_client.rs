@@ -16,14 +16,14 @@ use crate::forward::h2_request::fields;
 use crate::forward::peer::{ClientStream, Closed, Downstream, Head, Peer, Piece, Trailers};
 use crate::forward::raw_paths::RawPath;
 use crate::forward::upload_credit::{UploadCredit, Uploading};
-use crate::http1::rewrite::{self, FieldSink as _};
-use crate::http3::error::{Code, Error};
-use crate::http3::frames::{self, DATA, HEADERS};
-use crate::http3::message::{Message, Part};
-use crate::http3::qpack::Section;
 use crate::limits::{Claim, Pressure, Shared};
 use crate::observe::metrics::ClientProtocol;
 use crate::quic::{Ended, Stream};
+use crate::wire::http1::rewrite::{self, FieldSink as _};
+use crate::wire::http3::error::{Code, Error};
+use crate::wire::http3::frames::{self, DATA, HEADERS};
+use crate::wire::http3::message::{Message, Part};
+use crate::wire::http3::qpack::Section;
 use crate::worker::{READ_BYTES, Worker};
 
 /// A piece of a response. The streams of a connection take turns by pieces.

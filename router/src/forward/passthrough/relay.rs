@@ -18,10 +18,10 @@ use nix::fcntl::SpliceFFlags;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::fairness;
 use crate::forward::failure::Failure;
 use crate::forward::transfer::{Awaited, Probe, Transfer};
 use crate::limits::buffers;
+use crate::system::fairness;
 use crate::upstream::Stream;
 use crate::worker::ClientSocket;
 

@@ -6,8 +6,8 @@ use daemon::prometheus::{Kind, Page};
 use daemon::write_metrics;
 
 use super::STATUS_CLASSES;
+use crate::limits::traffic::{BOUNDS, Reading, Traffic};
 use crate::limits::{Limit, Tenant, Tenants};
-use crate::traffic::{BOUNDS, Reading, Traffic};
 
 /// Tenants whose traffic is listed, for each of the [`RANKINGS`].
 const TOP: usize = 50;

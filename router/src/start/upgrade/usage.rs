@@ -10,8 +10,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 
 use super::channel::{Channel, Message, Used};
-use crate::snapshot::Snapshot;
-use crate::traffic::nanoseconds;
+use crate::limits::traffic::nanoseconds;
+use crate::route::snapshot::Snapshot;
 use crate::upstream::Upstream;
 
 /// Keeps the list within the channel's longest message.

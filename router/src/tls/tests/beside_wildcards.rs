@@ -7,8 +7,8 @@ use rustls::SignatureScheme;
 
 use super::clients::{ECDSA_SCHEMES, RSA_SCHEMES, TLS12, TLS13, client_of, shake, shown};
 use super::pairs::{Directory, ECDSA, RSA};
-use crate::host::Host;
 use crate::tls::CertificateStore;
+use crate::wire::host::Host;
 
 const ED25519: &SignatureAlgorithm = &PKCS_ED25519;
 const P384: &SignatureAlgorithm = &PKCS_ECDSA_P384_SHA384;

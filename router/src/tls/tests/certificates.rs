@@ -9,8 +9,8 @@ use certificates::pem::PemProblem;
 use certificates::pki::{Authority, Pair};
 
 use super::pairs::{Directory, ECDSA, RSA, selected};
-use crate::host::Host;
 use crate::tls::{Algorithm, CertificateStore, TlsPolicy, WarningKind};
+use crate::wire::host::Host;
 
 fn covers(store: &CertificateStore, sni: &str, host: &str) -> bool {
     let entry = store.select(Some(sni)).expect("an entry");

@@ -14,13 +14,13 @@ use tokio::net::TcpListener;
 use super::{ConnectError, Lease, Pools, Reuse, Tried, Verdict};
 use crate::control::Control;
 use crate::control::tests::Files;
-use crate::host::Host;
 use crate::limits::{Budget, Limit, Shared};
 use crate::observe::metrics::Metrics;
 use crate::settings::Settings;
 use crate::timers::Timers;
 use crate::upstream::health::Unhealthy;
 use crate::upstream::{HostId, Upstream};
+use crate::wire::host::Host;
 
 /// A worker's pools and a control plane with one route of the registry.
 struct Scene {

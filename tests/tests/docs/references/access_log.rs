@@ -55,7 +55,7 @@ fn every_field_and_parser_reason_is_listed() {
 }
 
 fn reasons(module: &str) -> String {
-    let source = read(&format!("router/src/http1/{module}.rs"));
+    let source = read(&format!("router/src/wire/http1/{module}.rs"));
     let arms = source.lines().filter_map(|it| it.split_once(" => \""));
     let reasons = arms.filter_map(|(_, rest)| Some(format!("`{}`", rest.strip_suffix("\",")?)));
     let reasons = Vec::from_iter(reasons.collect::<BTreeSet<_>>());

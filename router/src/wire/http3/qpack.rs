@@ -2,8 +2,8 @@
 
 use super::error::{Code, Error};
 use super::static_table::FIELDS;
-use crate::hpack::{huffman, integer};
-use crate::http1::rewrite::FieldSink;
+use crate::wire::hpack::{huffman, integer};
+use crate::wire::http1::rewrite::FieldSink;
 
 /// What a field counts beyond its name and value (RFC 9114, section 4.2.2).
 const FIELD_OVERHEAD: usize = 32;

@@ -6,10 +6,10 @@ use bytes::BytesMut;
 use http::HeaderMap;
 
 use super::{LIMITS, head};
-use crate::http1::FieldSlots;
-use crate::http1::head::{Framing, Version, parse_request};
-use crate::http1::response::{RequestKind, ResponseFraming, parse_response};
-use crate::http1::rewrite::{
+use crate::wire::http1::FieldSlots;
+use crate::wire::http1::head::{Framing, Version, parse_request};
+use crate::wire::http1::response::{RequestKind, ResponseFraming, parse_response};
+use crate::wire::http1::rewrite::{
     ClientPersistence, Forwarding, client_framing, request_fields, request_framing, request_head,
     response_fields, response_head,
 };

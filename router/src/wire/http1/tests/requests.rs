@@ -2,12 +2,12 @@
 //! differs only in what is refused, so that no test passes by refusing everything.
 
 use super::{LIMITS, head};
-use crate::http1::FieldSlots;
-use crate::http1::head::{Framing, HeadLimits, Version, declared_length, parse_request};
-use crate::http1::host::HostPort;
-use crate::http1::refusal::FieldFault::*;
-use crate::http1::refusal::Refusal::{self, Field};
-use crate::http1::scan::HeadScanner;
+use crate::wire::http1::FieldSlots;
+use crate::wire::http1::head::{Framing, HeadLimits, Version, declared_length, parse_request};
+use crate::wire::http1::host::HostPort;
+use crate::wire::http1::refusal::FieldFault::*;
+use crate::wire::http1::refusal::Refusal::{self, Field};
+use crate::wire::http1::scan::HeadScanner;
 
 fn verdict(text: &[u8]) -> Result<bool, Refusal> {
     parse_request(text, &mut FieldSlots::new(), &LIMITS).map(|head| head.is_some())

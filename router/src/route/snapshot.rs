@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use config::route::{HostMatch, zone_covers};
 
-use crate::host::Host;
-use crate::route::{RouteTable, RouteTarget};
+use super::{RouteTable, RouteTarget};
 use crate::settings::Settings;
 use crate::tls::{AutomaticCertificates, CertEntry, CertificateStore, Challenges};
+use crate::wire::host::Host;
 
 /// Everything the data plane needs, as of one change.
 #[derive(Clone)]

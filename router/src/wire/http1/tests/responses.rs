@@ -1,10 +1,10 @@
 //! Which upstream answers are passed on, and how their bodies end.
 
 use super::{LIMITS, head};
-use crate::http1::FieldSlots;
-use crate::http1::refusal::FieldFault::*;
-use crate::http1::response::Fault::{self, Field};
-use crate::http1::response::{RequestKind, ResponseFraming, parse_response};
+use crate::wire::http1::FieldSlots;
+use crate::wire::http1::refusal::FieldFault::*;
+use crate::wire::http1::response::Fault::{self, Field};
+use crate::wire::http1::response::{RequestKind, ResponseFraming, parse_response};
 
 fn verdict(text: &[u8]) -> Result<bool, Fault> {
     parse_response(text, &mut FieldSlots::new(), &LIMITS, RequestKind::Other)

@@ -1,11 +1,11 @@
 //! Chunked coding and the other framings.
 
-use crate::http1::body::{
+use crate::wire::http1::body::{
     BodyDecoder, BodyFault, Event, MAX_CHUNK_LINE, write_chunk, write_chunk_head, write_last_chunk,
 };
-use crate::http1::fuzz::relay_chunked;
-use crate::http1::head::Framing;
-use crate::http1::response::ResponseFraming;
+use crate::wire::http1::fuzz::relay_chunked;
+use crate::wire::http1::head::Framing;
+use crate::wire::http1::response::ResponseFraming;
 
 /// Relays a chunked body and says what came out, and whether it was complete.
 fn relay(input: &[u8]) -> Result<(String, bool), BodyFault> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::control::{Opened, Unidirectional};
 use super::error::Error;
 use super::message::{Message, Part};
-use crate::http1::head::declared_length;
+use crate::wire::http1::head::declared_length;
 
 const LIMIT: usize = 2048;
 

@@ -6,7 +6,7 @@ use http::HeaderMap;
 use super::error::{Code, Error};
 use super::frames::{Frame, Frames, HEADERS};
 use super::head::{self, Head};
-use crate::http1::head::declared_length;
+use crate::wire::http1::head::declared_length;
 
 /// A part of a request.
 pub(crate) enum Part {

@@ -7,7 +7,7 @@ use super::error::{Code, Error};
 use super::frames::{self, DATA, HEADERS};
 use super::fuzz::{self, read_request, read_unidirectional};
 use super::qpack::{self, Section};
-use crate::http1::rewrite::FieldSink as _;
+use crate::wire::http1::rewrite::FieldSink as _;
 
 const POST: [(&str, &str); 4] = [
     (":method", "POST"),

@@ -5,7 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::http1::fuzz;
+use crate::wire::http1::fuzz;
 
 /// Pieces that heads are made of, good and bad, so that random mixtures get far.
 const LINES: &[&str] = &[

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
 
 use super::error::Error;
 use super::qpack;
-use crate::http1::target;
+use crate::wire::http1::target;
 
 /// A request head.
 pub(crate) struct Head {
