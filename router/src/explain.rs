@@ -33,9 +33,9 @@ use crate::forward::{
 };
 use crate::route::snapshot::Snapshot;
 use crate::route::{Origin, RouteTarget};
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::tls::CertEntry;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 use crate::wire::http1::FieldSlots;
 use crate::wire::http1::head::{Framing, RequestHead, parse_request};
 use crate::wire::http1::rewrite::{Forwarding, request_head};
@@ -342,7 +342,7 @@ impl Explanation {
     }
 
     fn find_candidates(&mut self, snapshot: &Snapshot, name: &str) {
-        if let Ok(host) = Host::parse(name) {
+        if let Ok(host) = NormalizedHost::parse(name) {
             self.candidates = candidates::of(&snapshot.routes, &host);
         }
     }
@@ -351,7 +351,7 @@ impl Explanation {
     fn routed(
         &mut self,
         target: &RouteTarget,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         client: IpAddr,
         framing: Framing,
     ) -> Result<(), Answer> {
@@ -454,7 +454,7 @@ fn no_certificate(sni: Option<&str>) -> String {
 }
 
 fn certificate(entry: &CertEntry, sni: Option<&str>, now: SystemTime) -> CertificateChoice {
-    let host = sni.and_then(|sni| Host::parse(sni).ok());
+    let host = sni.and_then(|sni| NormalizedHost::parse(sni).ok());
     let why = match (sni, host) {
         (Some(sni), Some(host)) if entry.covers(&host) => {
             let exact = |name: String| name == host.as_str();

@@ -1,4 +1,4 @@
-//! What the request path reads of `router.yaml`.
+//! The options of `router.yaml` that the request path reads.
 
 pub mod error_pages;
 
@@ -10,32 +10,32 @@ use config::router::{Limits, RedirectStatus, Timeouts, Tracing, TrustedCdn};
 use self::error_pages::ErrorPages;
 use crate::wire::http1::head::HeadLimits;
 
-/// Settings that may change while connections live.
+/// A reload can change these settings while connections stay open.
 #[derive(Clone, Debug)]
-pub struct Settings {
-    /// Status of the plain-HTTP redirect.
+pub struct ReloadableSettings {
+    /// Plain HTTP requests are redirected with this status.
     pub redirect: RedirectStatus,
-    /// Port written into redirects; 443 is left out.
+    /// Redirects name this port, unless it is 443.
     pub https_port: u16,
     /// Whether HTTP/2 is offered by ALPN.
     pub http2: bool,
     /// Whether HTTP/3 is switched on.
     pub http3: bool,
-    /// Peers whose forwarding headers are kept.
+    /// The router keeps the forwarding headers of these peers.
     pub trusted_proxies: Vec<IpRange>,
-    /// Peers that report the client's address in a header.
+    /// These peers report the client's address in a header.
     pub trusted_cdns: Vec<TrustedCdn>,
-    /// Bodies for the router's own error responses.
+    /// The router's own error responses use these bodies.
     pub error_pages: ErrorPages,
-    /// Peers that send a PROXY protocol header.
+    /// These peers send a PROXY protocol header.
     pub proxy_protocol: Vec<IpRange>,
-    /// DNS servers for endpoints that are given by name; empty for those of the system.
+    /// These DNS servers resolve the names of endpoints. If there are none, the system's are used.
     pub name_servers: Vec<SocketAddr>,
-    /// Protocols a request may switch to, lower case.
+    /// A request may upgrade to these protocols, whose names are in lower case.
     pub upgrades: Vec<String>,
-    /// How long things may take.
+    /// The timeouts of client and upstream connections.
     pub timeouts: Timeouts,
-    /// How large things may be.
+    /// The limits on the size and number of requests and connections.
     pub limits: Limits,
     /// Whether requests are logged.
     pub access_log: bool,
@@ -43,8 +43,8 @@ pub struct Settings {
     pub tracing: Tracing,
 }
 
-impl Settings {
-    /// Limits of a head, as the parser takes them.
+impl ReloadableSettings {
+    /// Returns the limits on a message head in the form that the parser takes.
     pub(crate) fn head_limits(&self) -> HeadLimits {
         HeadLimits {
             bytes: self.limits.head_bytes,
@@ -58,7 +58,7 @@ impl Settings {
             || self
                 .trusted_cdns
                 .iter()
-                .any(|it| it.addresses.contains(peer))
+                .any(|cdn| cdn.addresses.contains(peer))
     }
 
     /// Whether the forwarding headers of `peer` are kept.

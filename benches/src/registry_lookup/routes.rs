@@ -15,7 +15,7 @@ use registry::route::{RegistryEndpoint, RegistryRoute, RegistryUpdate, RouteChan
 use router::control::Control;
 use router::observe::metrics::Metrics;
 use router::route::RouteTarget;
-use router::wire::host::Host;
+use router::wire::host::NormalizedHost;
 use tempfile::TempDir;
 
 /// Changes per batch while a table is filled.
@@ -47,7 +47,7 @@ impl Tables {
         let mut plain = PlainMap::default();
         for at in 0..size {
             let name = name(at);
-            let host = Host::parse(&name).map_err(|error| anyhow!("{name}: {error}"))?;
+            let host = NormalizedHost::parse(&name).map_err(|error| anyhow!("{name}: {error}"))?;
             let target = snapshot
                 .routes
                 .lookup(&host)

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, anyhow};
 use nix::time::{ClockId, clock_gettime};
 use registry::route::{RegistryUpdate, RouteChange};
 use router::route::RouteTable;
-use router::wire::host::Host;
+use router::wire::host::NormalizedHost;
 
 use super::record::Measured;
 use super::routes::{Tables, name, route, rule};
@@ -52,7 +52,7 @@ pub(crate) fn measure(tables: &mut Tables, round: u32) -> Result<Measured> {
     })
 }
 
-fn look_up(table: &RouteTable, hosts: &[Host]) {
+fn look_up(table: &RouteTable, hosts: &[NormalizedHost]) {
     for host in hosts {
         let target = table.lookup(black_box(host));
         // The first thing that a request wants to know of it.
@@ -99,12 +99,13 @@ fn change(tables: &mut Tables, round: u32) -> Result<f64> {
     })
 }
 
-fn draw(tables: &mut Tables) -> Result<Vec<Host>> {
+fn draw(tables: &mut Tables) -> Result<Vec<NormalizedHost>> {
     parsed((0..DRAWN).map(|_| name(tables.any())).collect::<Vec<_>>())
 }
 
-fn parsed(names: impl IntoIterator<Item = String>) -> Result<Vec<Host>> {
-    let parse = |name: String| Host::parse(&name).map_err(|error| anyhow!("{name}: {error}"));
+fn parsed(names: impl IntoIterator<Item = String>) -> Result<Vec<NormalizedHost>> {
+    let parse =
+        |name: String| NormalizedHost::parse(&name).map_err(|error| anyhow!("{name}: {error}"));
     names.into_iter().map(parse).collect()
 }
 

@@ -9,7 +9,7 @@ use registry::acme::{Name, OPERATOR, Records};
 use super::timing::Validity;
 use crate::route::snapshot::Snapshot;
 use crate::route::{Origin, RouteTarget};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// The tenant of a name that only needs its DNS-01 records removed. No real tenant has this name.
 pub(super) const CLEANUP: &str = "@cleanup";
@@ -102,7 +102,7 @@ pub(super) fn abandoned(wanted: &[Wanted], records: &Records) -> Vec<Wanted> {
 fn served(snapshot: &Snapshot, rule: &HostMatch, now: u64) -> Option<Validity> {
     let certificate = match rule {
         HostMatch::Exact(name) => {
-            let host = Host::parse(name.as_str()).ok()?;
+            let host = NormalizedHost::parse(name.as_str()).ok()?;
             snapshot.automatic.select(&host)?.certificates().first()?
         }
         HostMatch::Suffix(_) => snapshot.automatic.get(&rule.to_string())?,

@@ -28,7 +28,7 @@ use super::uncovered;
 use crate::observe::metrics::SnapshotSize;
 use crate::route::snapshot::Snapshot;
 use crate::route::{RouteTable, RouteTarget};
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::settings::error_pages::ErrorPages;
 use crate::tls::{
     AcmeNames, Cache, CertificateStore, FIRST_CERTIFICATE, First, SharedTickets, TlsPolicy,
@@ -447,8 +447,8 @@ pub(super) fn upstreams(files: &FileRules, interner: &Interner) -> usize {
 }
 
 /// What the request path reads of `router.yaml`.
-pub(super) fn settings(router: &RouterConfig, error_pages: ErrorPages) -> Settings {
-    Settings {
+pub(super) fn settings(router: &RouterConfig, error_pages: ErrorPages) -> ReloadableSettings {
+    ReloadableSettings {
         redirect: router.http.redirect,
         https_port: router.http.https_port,
         http2: router.https.http2,

@@ -21,7 +21,7 @@ use super::watch::watch;
 use super::{Control, Outcome, Refused};
 use crate::observe::metrics::Metrics;
 use crate::upstream::Upstream;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// A folder with `router.yaml`, one route file and one certificate.
 pub(crate) struct Files(TempDir);
@@ -98,7 +98,9 @@ fn errors_of(refused: &[Refused]) -> ConfigErrors {
 
 fn upstream(control: &Control, host: &str) -> Option<Arc<Upstream>> {
     let snapshot = control.published().load();
-    let target = snapshot.routes.lookup(&Host::parse(host).unwrap())?;
+    let target = snapshot
+        .routes
+        .lookup(&NormalizedHost::parse(host).unwrap())?;
     Some(Arc::clone(&target.upstream))
 }
 

@@ -168,7 +168,7 @@ fn covers(zones: &BTreeSet<HostMatch>, host: &HostMatch) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::host::Host;
+    use crate::wire::host::NormalizedHost;
 
     fn zones(tenant: &str, patterns: &[&str]) -> (Arc<str>, BTreeSet<HostMatch>) {
         (
@@ -199,7 +199,7 @@ mod tests {
                 [zones(old, &[]), zones(new, &["*.example.org"])].into(),
                 interner,
             );
-            let host = Host::parse("www.shop.example.org").unwrap();
+            let host = NormalizedHost::parse("www.shop.example.org").unwrap();
             let rule = rules.table.lookup_at_any_depth(&host).unwrap();
             assert!(*rule.upstream.tenant == *new && rule.policy.is_empty());
             assert!(rules.withdrawn().is_empty());

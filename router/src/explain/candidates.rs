@@ -5,7 +5,7 @@ use config::route::HostMatch;
 use serde::Serialize;
 
 use crate::route::RouteTable;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// A rule that could take a host, whether it exists or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -17,7 +17,7 @@ pub struct Candidate {
 }
 
 /// The exact name, then every suffix from the longest to the shortest.
-pub(super) fn of(table: &RouteTable, host: &Host) -> Vec<Candidate> {
+pub(super) fn of(table: &RouteTable, host: &NormalizedHost) -> Vec<Candidate> {
     if host.is_literal() {
         return Vec::new();
     }

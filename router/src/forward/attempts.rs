@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::failure::Failure;
 use super::respond::Answer;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::upstream::{EndpointState, Gate, Http2Lease, Lease, NoEndpoint, Pools, Reuse, Tried};
 
 /// How often a request is sent anew because an endpoint did not look at it. Each time may meet a
@@ -50,7 +50,7 @@ impl Attempts {
         &mut self,
         pools: &Pools,
         gate: &Rc<Gate>,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         reuse: Reuse,
     ) -> Result<Lease, Answer> {
         let reuse = if self.is_first() { reuse } else { Reuse::Never };
@@ -67,7 +67,7 @@ impl Attempts {
         &mut self,
         pools: &Pools,
         gate: &Rc<Gate>,
-        settings: &Settings,
+        settings: &ReloadableSettings,
     ) -> Result<Http2Lease, Answer> {
         loop {
             match pools.http2(gate, settings, &mut self.tried).await {
@@ -95,7 +95,7 @@ impl Attempts {
     pub(crate) fn again(
         &mut self,
         pools: &Pools,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         endpoint: &Rc<EndpointState>,
         failure: &Failure,
         is_repeatable: bool,

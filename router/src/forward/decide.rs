@@ -6,7 +6,7 @@ use super::respond::Answer;
 use crate::route::RouteTarget;
 use crate::route::snapshot::Snapshot;
 use crate::tls::CertEntry;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// Where a request goes, by the host it names. `host` is the authority without its port.
 ///
@@ -17,7 +17,7 @@ pub(crate) fn decide<'s>(
     certificate: &CertEntry,
     host: &str,
 ) -> Result<&'s Arc<RouteTarget>, Answer> {
-    let host = Host::parse(host).map_err(|_| Answer::new(400, "invalid-host"))?;
+    let host = NormalizedHost::parse(host).map_err(|_| Answer::new(400, "invalid-host"))?;
     if !certificate.covers(&host) {
         // RFC 9110, section 15.5.20: clients may try again on another connection.
         return Err(Answer::new(421, "host-not-covered-by-certificate"));
@@ -37,6 +37,6 @@ pub(crate) fn passthrough_route<'s>(
     snapshot: &'s Snapshot,
     sni: &str,
 ) -> Option<&'s Arc<RouteTarget>> {
-    let target = snapshot.route(&Host::parse(sni).ok()?)?;
+    let target = snapshot.route(&NormalizedHost::parse(sni).ok()?)?;
     target.upstream.protocol.is_passthrough().then_some(target)
 }

@@ -14,7 +14,7 @@ use crate::limits::Account;
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::{ClientProtocol, UpstreamConnection};
 use crate::route::RouteTarget;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::upstream::{Gate, HostId};
 use crate::worker::{ClientSocket, Worker};
 
@@ -92,7 +92,7 @@ impl Transaction {
     #[inline]
     pub(crate) fn identify<'a>(
         &mut self,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         client: &Client,
         fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) {
@@ -112,7 +112,7 @@ impl Transaction {
     #[inline]
     pub(crate) fn client_address<'a>(
         &mut self,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         client: &Client,
         fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) -> Result<IpAddr, Answer> {

@@ -26,7 +26,7 @@ use crate::timers::Timer;
 use crate::upstream::{Admitted, Reuse, Stream};
 use crate::wire::http1::head::Framing;
 use crate::wire::postgres;
-use crate::wire::proxy_protocol::{self, Addresses};
+use crate::wire::proxy_protocol::{self, ProxiedAddresses};
 use crate::worker::{ClientSocket, Worker};
 
 /// Fatal alerts, each a record of its own (RFC 8446, section 6).
@@ -123,7 +123,7 @@ async fn forward(
     };
     if upstream.protocol.sends_proxy_header() {
         let local = client.local.or_else(|| client.tcp.tcp().local_addr().ok());
-        let addresses = Addresses {
+        let addresses = ProxiedAddresses {
             source: client.peer,
             destination: local.ok_or(Failure::ClientGone.answer())?,
         };

@@ -16,13 +16,13 @@ use crate::limits::Limit;
 use crate::limits::clients::{ClientLimit, ClientPermit};
 use crate::limits::traffic::nanoseconds;
 use crate::route::RouteTarget;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::upstream::{Admitted, Gate};
 use crate::wire::http1::head::Framing;
 
 /// The settings of one admitted request: the operator's, as its route narrows them.
 pub(crate) struct RequestSettings {
-    operator: Rc<Settings>,
+    operator: Rc<ReloadableSettings>,
     /// Absent for a route without options.
     route: Option<Box<RouteSettings>>,
 }
@@ -38,7 +38,7 @@ struct RouteSettings {
 #[inline]
 pub(crate) fn check(
     options: &RouteOptions,
-    settings: &Settings,
+    settings: &ReloadableSettings,
     client: IpAddr,
     framing: Framing,
 ) -> Result<(), Answer> {
@@ -62,7 +62,7 @@ pub(crate) fn check(
 #[inline]
 pub(super) fn admit(
     gate: &Rc<Gate>,
-    operator: Rc<Settings>,
+    operator: Rc<ReloadableSettings>,
     target: &RouteTarget,
     client: IpAddr,
     framing: Framing,
@@ -78,7 +78,7 @@ pub(super) fn admit(
 
 #[inline(never)]
 fn admit_client(
-    operator: &Settings,
+    operator: &ReloadableSettings,
     target: &RouteTarget,
     client: IpAddr,
 ) -> Result<Box<RouteSettings>, Answer> {
@@ -133,10 +133,10 @@ impl RequestSettings {
 }
 
 impl Deref for RequestSettings {
-    type Target = Settings;
+    type Target = ReloadableSettings;
 
     #[inline]
-    fn deref(&self) -> &Settings {
+    fn deref(&self) -> &ReloadableSettings {
         &self.operator
     }
 }

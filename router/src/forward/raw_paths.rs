@@ -175,7 +175,7 @@ fn unusual(frame: &[u8]) -> Option<Unusual> {
     let path = field.unusual()?;
     (!field.indexed || path.len() >= size_of::<Token>()).then(|| Unusual {
         frame_bytes: frame.len(),
-        place: start + field.place.start..start + field.place.end,
+        place: start + field.value_range.start..start + field.value_range.end,
         indexed: field.indexed,
         path,
     })

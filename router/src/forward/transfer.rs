@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::failure::Failure;
-use crate::limits::traffic::Dropped;
+use crate::limits::traffic::DropKind;
 use crate::limits::{Claim, Limit, Pressure, Shared};
 use crate::timers::{TICK, Timer, millis};
 use crate::upstream::Gate;
@@ -184,7 +184,7 @@ impl<'a> Transfer<'a> {
         let pressure = account.pressure();
         let since = |then| Duration::from_millis(now - then);
         if pressure.ends(since(self.moved_at), since(self.buffer_moved_at)) {
-            account.count_drop(Dropped::Transfer);
+            account.count_drop(DropKind::Transfer);
             return Err(Failure::Reclaimed);
         }
         if pressure >= Pressure::Throttle && !self.is_throttled {

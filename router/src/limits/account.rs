@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 
 use super::pressure::{MemoryShare, Pressure};
 use super::queue::Queue;
-use super::traffic::{Dropped, Traffic};
+use super::traffic::{DropKind, TrafficCounts};
 use super::{Tenant, is_within_share};
 
 /// A resource of a worker that tenants claim.
@@ -52,7 +52,7 @@ pub(crate) struct Account {
     /// Requests that wait for room: those for HTTP/2 endpoints, and those that need a connection of their own.
     pub(crate) queues: [Queue; 2],
     /// Since the last [`Accounts::sweep`].
-    pub(crate) traffic: RefCell<Traffic>,
+    pub(crate) traffic: RefCell<TrafficCounts>,
 }
 
 /// A part of a resource, released when dropped.
@@ -151,7 +151,7 @@ impl Account {
             && self.pressure() == Pressure::None
     }
 
-    pub(crate) fn count_drop(&self, what: Dropped) {
+    pub(crate) fn count_drop(&self, what: DropKind) {
         self.traffic.borrow_mut().count_drop(what);
     }
 

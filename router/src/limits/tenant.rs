@@ -8,7 +8,7 @@ use config::limits::{TenantLimits, TrafficLimits};
 use config::router::Limits;
 
 use super::clients::Clients;
-use super::traffic::Meter;
+use super::traffic::TrafficMeter;
 use super::{Limit, Usage};
 
 /// Seconds between two warnings about the same tenant.
@@ -45,7 +45,7 @@ pub struct Tenant {
     pub(crate) per_upstream: AtomicLimits,
     pub(crate) usage: Usage,
     pub(crate) clients: Clients,
-    pub(crate) traffic: Meter,
+    pub(crate) traffic: TrafficMeter,
     /// Open connections to its endpoints, idle ones included.
     pub(crate) sockets: AtomicUsize,
     rejected: [AtomicU64; Limit::ALL.len()],
@@ -76,7 +76,7 @@ impl Tenants {
             per_upstream: AtomicLimits::default(),
             usage: Usage::default(),
             clients: Clients::default(),
-            traffic: Meter::default(),
+            traffic: TrafficMeter::default(),
             sockets: AtomicUsize::new(0),
             rejected: Default::default(),
             slowed: Default::default(),

@@ -1,38 +1,38 @@
-//! One tenant's traffic counters. Workers count locally and add to the tenant's [`Meter`] once a second.
+//! One tenant's traffic counters. Workers count locally and add to the tenant's [`TrafficMeter`] once a second.
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub(crate) use config::limits::LATENCY_BOUNDS as BOUNDS;
+pub(crate) use config::limits::LATENCY_BOUNDS;
 
-/// Recent traffic is that of the current period and the one before, in seconds.
-const PERIOD: u64 = 30;
+/// Recent traffic is that of the current period and the previous one.
+const PERIOD_SECONDS: u64 = 30;
 
-/// Zero of the clock that all threads share.
+/// All threads measure time from this instant.
 pub(crate) static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// The time since [`EPOCH`].
+/// Returns the time since [`EPOCH`].
 pub(crate) fn nanoseconds() -> u64 {
     u64::try_from(EPOCH.elapsed().as_nanos()).unwrap_or(u64::MAX / 2)
 }
 
-/// Counts over some interval.
+/// The requests, bytes and drops that were counted during some interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Traffic {
-    /// By status class; index 0 is a status outside of 100 to 599.
+pub(crate) struct TrafficCounts {
+    /// Responses are counted by status class. Index 0 counts statuses outside of 100 to 599.
     pub(crate) statuses: [u64; 6],
-    /// By bucket, not cumulative; the last is beyond [`BOUNDS`].
-    pub(crate) durations: [u64; BOUNDS.len() + 1],
+    /// Latencies are counted by bucket, not cumulatively. The last bucket is for those beyond [`LATENCY_BOUNDS`].
+    pub(crate) durations: [u64; LATENCY_BOUNDS.len() + 1],
     pub(crate) microseconds: u64,
     pub(crate) received: u64,
     pub(crate) sent: u64,
-    /// By [`Dropped`].
+    /// Drops are counted by [`DropKind`].
     pub(crate) dropped: [u64; 3],
 }
 
 /// What the router dropped because a resource ran out.
 #[derive(Clone, Copy)]
-pub(crate) enum Dropped {
+pub(crate) enum DropKind {
     Connection,
     Transfer,
     LogRecord,
@@ -40,25 +40,25 @@ pub(crate) enum Dropped {
 
 /// A tenant's traffic over all workers.
 #[derive(Debug, Default)]
-pub(crate) struct Meter(Mutex<Option<Box<Periods>>>);
+pub(crate) struct TrafficMeter(Mutex<Option<Box<TrafficPeriods>>>);
 
 #[derive(Debug, Default)]
-struct Periods {
-    total: Traffic,
+struct TrafficPeriods {
+    total: TrafficCounts,
     /// The last even and the last odd period with traffic, each with its number.
-    last: [(u64, Traffic); 2],
+    last: [(u64, TrafficCounts); 2],
 }
 
-/// What a [`Meter`] shows.
+/// A copy of a [`TrafficMeter`]'s counts at one point in time.
 #[derive(Default)]
-pub(crate) struct Reading {
-    pub(crate) total: Traffic,
-    pub(crate) recent: Traffic,
+pub(crate) struct TrafficReading {
+    pub(crate) total: TrafficCounts,
+    pub(crate) recent: TrafficCounts,
     /// The seconds that `recent` covers.
     seconds: u64,
 }
 
-/// The index of a status in counters by class.
+/// Returns the index of a status in counters by class.
 #[inline]
 pub(crate) fn status_class(status: u16) -> usize {
     match status / 100 {
@@ -67,20 +67,20 @@ pub(crate) fn status_class(status: u16) -> usize {
     }
 }
 
-impl Traffic {
+impl TrafficCounts {
     /// Counts a request. A passthrough connection has no latency.
     #[inline]
     pub(crate) fn request(&mut self, status: u16, latency: Option<Duration>) {
         self.statuses[status_class(status)] += 1;
         if let Some(latency) = latency {
             let microseconds = latency.as_micros() as u64;
-            self.durations[BOUNDS.partition_point(|it| *it < microseconds)] += 1;
+            self.durations[LATENCY_BOUNDS.partition_point(|bound| *bound < microseconds)] += 1;
             self.microseconds += microseconds;
         }
     }
 
-    pub(crate) fn count_drop(&mut self, what: Dropped) {
-        self.dropped[what as usize] += 1;
+    pub(crate) fn count_drop(&mut self, kind: DropKind) {
+        self.dropped[kind as usize] += 1;
     }
 
     pub(crate) fn requests(&self) -> u64 {
@@ -95,7 +95,7 @@ impl Traffic {
         self.received + self.sent
     }
 
-    /// In seconds.
+    /// Returns the mean latency in seconds, or `None` if no latency was counted.
     pub(crate) fn mean_latency(&self) -> Option<f64> {
         let mean = self.microseconds.checked_div(self.durations.iter().sum())?;
         Some(mean as f64 / 1e6)
@@ -103,7 +103,9 @@ impl Traffic {
 
     fn add(&mut self, other: &Self) {
         let add = |sums: &mut [u64], more: &[u64]| {
-            sums.iter_mut().zip(more).for_each(|(sum, it)| *sum += it)
+            sums.iter_mut()
+                .zip(more)
+                .for_each(|(sum, count)| *sum += count)
         };
         add(&mut self.statuses, &other.statuses);
         add(&mut self.durations, &other.durations);
@@ -114,9 +116,9 @@ impl Traffic {
     }
 }
 
-impl Meter {
-    pub(crate) fn add(&self, traffic: &Traffic) {
-        if *traffic != Traffic::default() {
+impl TrafficMeter {
+    pub(crate) fn add(&self, traffic: &TrafficCounts) {
+        if *traffic != TrafficCounts::default() {
             let mut periods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             periods
                 .get_or_insert_default()
@@ -124,41 +126,41 @@ impl Meter {
         }
     }
 
-    /// `None` before the first traffic.
-    pub(crate) fn read(&self) -> Option<Reading> {
+    /// Returns the current counts, or `None` if the tenant has had no traffic yet.
+    pub(crate) fn read(&self) -> Option<TrafficReading> {
         let periods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         Some(periods.as_ref()?.read(EPOCH.elapsed().as_secs()))
     }
 }
 
-impl Periods {
-    fn add(&mut self, traffic: &Traffic, now: u64) {
-        let number = now / PERIOD;
+impl TrafficPeriods {
+    fn add(&mut self, traffic: &TrafficCounts, now: u64) {
+        let number = now / PERIOD_SECONDS;
         let current = &mut self.last[(number % 2) as usize];
         if current.0 != number {
-            *current = (number, Traffic::default());
+            *current = (number, TrafficCounts::default());
         }
         current.1.add(traffic);
         self.total.add(traffic);
     }
 
-    fn read(&self, now: u64) -> Reading {
-        let first = (now / PERIOD).saturating_sub(1);
-        let mut recent = Traffic::default();
+    fn read(&self, now: u64) -> TrafficReading {
+        let first = (now / PERIOD_SECONDS).saturating_sub(1);
+        let mut recent = TrafficCounts::default();
         for (_, traffic) in self.last.iter().filter(|(number, _)| *number >= first) {
             recent.add(traffic);
         }
-        Reading {
+        TrafficReading {
             total: self.total.clone(),
             recent,
-            seconds: now + 1 - first * PERIOD,
+            seconds: now + 1 - first * PERIOD_SECONDS,
         }
     }
 }
 
-impl Reading {
-    /// A recent count, per second.
-    pub(crate) fn rate(&self, count: fn(&Traffic) -> u64) -> f64 {
+impl TrafficReading {
+    /// Returns the recent rate of a count, per second.
+    pub(crate) fn rate(&self, count: fn(&TrafficCounts) -> u64) -> f64 {
         count(&self.recent) as f64 / self.seconds.max(1) as f64
     }
 }
@@ -169,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_steady_rate_is_read_at_any_time_and_ends_with_the_traffic() {
-        let (mut periods, mut second) = (Periods::default(), Traffic::default());
+        let mut periods = TrafficPeriods::default();
+        let mut second = TrafficCounts::default();
         second.request(200, Some(Duration::from_millis(5)));
         second.request(503, Some(Duration::from_millis(7)));
         (second.received, second.sent) = (4, 6);
@@ -179,11 +182,15 @@ mod tests {
         );
         for now in 0..200 {
             periods.add(&second, now);
-            let rates = [Traffic::requests, Traffic::server_errors, Traffic::bytes]
-                .map(|it| periods.read(now).rate(it));
+            let rates = [
+                TrafficCounts::requests,
+                TrafficCounts::server_errors,
+                TrafficCounts::bytes,
+            ]
+            .map(|count| periods.read(now).rate(count));
             assert_eq!(rates, [2.0, 1.0, 10.0], "{now}");
         }
-        let later = periods.read(200 + 2 * PERIOD);
+        let later = periods.read(200 + 2 * PERIOD_SECONDS);
         assert_eq!((later.recent.requests(), later.total.requests()), (0, 400));
     }
 }

@@ -17,7 +17,7 @@ use crate::observe::metrics::Handshake;
 use crate::route::RouteTarget;
 use crate::timers::Timer;
 use crate::tls::{AcceptError, Hello, accept};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 use crate::worker::{ClientSocket, Worker};
 
 /// A connection whose handshake is done.
@@ -105,7 +105,11 @@ pub(super) fn charge_to_name(
     name: &str,
     worker: &Worker,
 ) -> Option<Arc<RouteTarget>> {
-    let target = Arc::clone(worker.snapshot().route(&Host::parse(name).ok()?)?);
+    let target = Arc::clone(
+        worker
+            .snapshot()
+            .route(&NormalizedHost::parse(name).ok()?)?,
+    );
     socket.charge_to(&worker.pools.gate(&target.upstream).account);
     Some(target)
 }

@@ -12,11 +12,11 @@ use tokio::net::TcpStream;
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
-use crate::wire::proxy_protocol::{Addresses, Invalid, MAX_NEEDED, parse};
+use crate::wire::proxy_protocol::{InvalidProxyHeader, MAX_NEEDED, ProxiedAddresses, parse};
 use crate::worker::{ClientSocket, Worker};
 
 /// The connection is to be closed.
-pub(super) struct NoHeader(Option<Invalid>);
+pub(super) struct NoHeader(Option<InvalidProxyHeader>);
 
 /// The addresses that `peer` names, if it is a balancer and names any. Reads the header and no more.
 pub(super) async fn read(
@@ -24,7 +24,7 @@ pub(super) async fn read(
     peer: SocketAddr,
     worker: &Worker,
     timer: &Timer,
-) -> Result<Option<Addresses>, NoHeader> {
+) -> Result<Option<ProxiedAddresses>, NoHeader> {
     drop(worker.snapshot());
     let settings = worker.settings();
     if !settings
@@ -75,7 +75,7 @@ pub(crate) async fn skip_header(mut tcp: TcpStream) -> Option<TcpStream> {
 async fn read_header<S: AsyncRead + Unpin>(
     tcp: &mut S,
     peek: impl Fn(&S, &mut Context<'_>, &mut ReadBuf<'_>) -> Poll<io::Result<usize>>,
-) -> Result<Option<Addresses>, NoHeader> {
+) -> Result<Option<ProxiedAddresses>, NoHeader> {
     let closed = |_| NoHeader(None);
     let mut buffer = [0; MAX_NEEDED];
     let mut taken = 0;

@@ -17,7 +17,7 @@ use crate::forward::{self, Client, passthrough_route};
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::{Handshake, Listener};
 use crate::quic::{Datagrams, Driver, Endpoint};
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::tls::{AcceptError, QuicHandshake};
 use crate::worker::{ClientSocket, Worker};
 
@@ -160,7 +160,7 @@ fn failure(error: ConnectionError, handshake: &QuicHandshake) -> AcceptError {
     }
 }
 
-fn transport(settings: &Settings) -> TransportConfig {
+fn transport(settings: &ReloadableSettings) -> TransportConfig {
     // The session closes an idle connection itself. This ends one whose client has vanished.
     let silence = settings
         .timeouts

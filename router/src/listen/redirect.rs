@@ -15,7 +15,7 @@ use super::proxied;
 use crate::forward::{Answer, linger, request_line};
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::ClientProtocol;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::timers::Timer;
 use crate::wire::http1::FieldSlots;
 use crate::wire::http1::head::parse_request;
@@ -203,7 +203,14 @@ impl Redirect {
 
 /// Writes a redirect to the same host, path and query under https. `host` and `path` have passed
 /// the parser: no byte in them can end a line.
-fn write(settings: &Settings, host: &str, path: &str, date: &str, close: bool, out: &mut BytesMut) {
+fn write(
+    settings: &ReloadableSettings,
+    host: &str,
+    path: &str,
+    date: &str,
+    close: bool,
+    out: &mut BytesMut,
+) {
     out.extend_from_slice(match settings.redirect {
         RedirectStatus::MovedPermanently => b"HTTP/1.1 301 Moved Permanently\r\nlocation: https://",
         RedirectStatus::PermanentRedirect => {

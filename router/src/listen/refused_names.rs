@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::route::RouteTable;
 use crate::tls::FIRST_CERTIFICATE;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// Names of one kind that are told in a period, at most. None is told twice in one.
 const MOST: usize = 10;
@@ -25,7 +25,7 @@ struct Told {
 
 /// Tells of a name for which there is no certificate, if it has not just been told.
 pub(super) fn log(name: &str, routes: &RouteTable) {
-    let host = Host::parse(name).ok();
+    let host = NormalizedHost::parse(name).ok();
     let target = host.as_ref().and_then(|host| routes.lookup(host));
     let told = match target {
         Some(_) => &ROUTED,

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 
 use super::logging::Output;
 use super::metrics::{ClientProtocol, Shard};
-use crate::limits::traffic::Dropped;
+use crate::limits::traffic::DropKind;
 use crate::limits::{Account, Claim, Shared};
 use value::{Timestamps, Value as _};
 
@@ -340,7 +340,7 @@ impl Logger {
     pub(crate) fn push(&mut self, mut record: Record, account: &Rc<Account>) {
         let bytes = size_of::<Record>() + record.text.len();
         let Some(claim) = account.try_claim(Shared::AccessLog, bytes, BACKLOG_BYTES) else {
-            account.traffic.borrow_mut().count_drop(Dropped::LogRecord);
+            account.traffic.borrow_mut().count_drop(DropKind::LogRecord);
             self.shard.access_log_dropped.increment();
             return self.release_written();
         };
@@ -617,7 +617,7 @@ mod tests {
         let ((queue, batches), [flooder, neighbour]) = (sync_channel(1), Account::pair());
         let mut logger = LogSender(queue).logger(Arc::default());
         let dropped = |account: &Account| {
-            account.traffic.borrow().dropped[Dropped::LogRecord as usize] as usize
+            account.traffic.borrow().dropped[DropKind::LogRecord as usize] as usize
         };
         for index in 0..30_000 {
             logger.push(

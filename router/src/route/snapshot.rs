@@ -1,26 +1,26 @@
-//! What a request may look at: one immutable value behind one pointer.
+//! A request reads all configuration from one immutable value behind one pointer.
 //!
 //! `control` builds a snapshot from files and the registry and publishes it; every worker holds a
 //! cached reference and a request uses it only to choose its upstream. A bad file never produces one.
-//! What a change did not touch is shared with the snapshot before.
+//! A new snapshot shares its unchanged parts with the previous one.
 
 use std::sync::Arc;
 
 use config::route::{HostMatch, zone_covers};
 
 use super::{RouteTable, RouteTarget};
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::tls::{AutomaticCertificates, CertEntry, CertificateStore, Challenges};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
-/// Everything the data plane needs, as of one change.
+/// The complete configuration of the data plane at one point in time.
 #[derive(Clone)]
 pub struct Snapshot {
-    /// Counts up with every published snapshot, from 1.
+    /// The generation starts at 1, and increases with every published snapshot.
     pub generation: u64,
-    /// Host rules to upstreams.
+    /// This table maps host rules to upstreams.
     pub routes: RouteTable,
-    /// Rules without endpoints, for the names in tenants' zones that have no route.
+    /// These rules have no endpoints. They match the names in tenants' zones that have no route.
     pub unavailable: RouteTable,
     /// Server certificates from files, by SNI.
     pub certificates: Arc<CertificateStore>,
@@ -28,14 +28,14 @@ pub struct Snapshot {
     pub automatic: Arc<AutomaticCertificates>,
     /// The ACME challenges to answer.
     pub challenges: Arc<Challenges>,
-    /// Settings that may change while connections live.
-    pub settings: Arc<Settings>,
+    /// These settings apply to every route.
+    pub settings: Arc<ReloadableSettings>,
 }
 
 impl Snapshot {
-    /// The rule that handles a host. A tenant's name does not fall back to another tenant's shared wildcard.
+    /// Returns the rule that handles a host. A tenant's name does not fall back to another tenant's shared wildcard.
     #[inline]
-    pub fn route(&self, host: &Host) -> Option<&Arc<RouteTarget>> {
+    pub fn route(&self, host: &NormalizedHost) -> Option<&Arc<RouteTarget>> {
         let Some(route) = self.routes.lookup(host) else {
             return self.unavailable.lookup_at_any_depth(host);
         };
@@ -49,10 +49,10 @@ impl Snapshot {
         Some(route)
     }
 
-    /// The certificates for a server name: from a file, or else from ACME, or else the default.
+    /// Selects the certificates for a server name: from a file, or else from ACME, or else the default.
     /// `None` rejects the handshake.
     pub fn select(&self, sni: Option<&str>) -> Option<Arc<CertEntry>> {
-        let automatic = |host: &Host| self.automatic.select(host);
+        let automatic = |host: &NormalizedHost| self.automatic.select(host);
         self.certificates.select_or(sni, automatic)
     }
 

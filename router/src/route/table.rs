@@ -15,7 +15,7 @@ use foldhash::fast::RandomState;
 
 use super::shards::Shards;
 use crate::upstream::Upstream;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// Host rules and where they lead.
 ///
@@ -95,7 +95,7 @@ impl RouteTable {
     }
 
     /// The rule for a host: the exact one, or else the longest suffix that fits.
-    pub fn lookup(&self, host: &Host) -> Option<&Arc<RouteTarget>> {
+    pub fn lookup(&self, host: &NormalizedHost) -> Option<&Arc<RouteTarget>> {
         if host.is_literal() {
             return None;
         }
@@ -120,7 +120,7 @@ impl RouteTable {
     }
 
     /// As [`RouteTable::lookup`], but a star may stand for several labels, as it does in a zone.
-    pub fn lookup_at_any_depth(&self, host: &Host) -> Option<&Arc<RouteTarget>> {
+    pub fn lookup_at_any_depth(&self, host: &NormalizedHost) -> Option<&Arc<RouteTarget>> {
         if self.is_empty() || host.is_literal() {
             return None;
         }

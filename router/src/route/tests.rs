@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::{Origin, RouteTable, RouteTarget};
 use crate::upstream::{Retired, Upstream};
-use crate::wire::host::{Host, InvalidHost};
+use crate::wire::host::{InvalidHost, NormalizedHost};
 
 fn upstream() -> Arc<Upstream> {
     Arc::new(Upstream {
@@ -60,8 +60,8 @@ fn target(pattern: &str, line: usize, upstream: &Arc<Upstream>) -> RouteTarget {
     }
 }
 
-fn host(text: &str) -> Host {
-    Host::parse(text).expect("a valid host")
+fn host(text: &str) -> NormalizedHost {
+    NormalizedHost::parse(text).expect("a valid host")
 }
 
 /// The pattern that takes a host.
@@ -99,7 +99,7 @@ fn host_that_is_no_name_is_refused() {
         (&long_label, InvalidHost::TooLong),
         (&long_name, InvalidHost::TooLong),
     ] {
-        assert_eq!(Host::parse(text), Err(reason), "{text:?}");
+        assert_eq!(NormalizedHost::parse(text), Err(reason), "{text:?}");
     }
     let longest = format!(
         "{}.{}",
@@ -340,8 +340,8 @@ proptest! {
 
     #[test]
     fn parsing_never_panics_and_is_idempotent(text in "\\PC{0,300}|[a-zA-Z0-9.:\\[\\]-]{0,300}") {
-        if let Ok(host) = Host::parse(&text) {
-            prop_assert_eq!(Host::parse(host.as_str()), Ok(host));
+        if let Ok(host) = NormalizedHost::parse(&text) {
+            prop_assert_eq!(NormalizedHost::parse(host.as_str()), Ok(host));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The operator's error pages, in memory.
+//! Keeps the operator's error pages in memory, so that an error response reads no file.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use daemon::files::read_bounded;
 /// A page is sent to clients that are over their limits, so it has to stay cheap.
 const MAX_BYTES: u64 = 32 * 1024;
 
-/// Each page with its content.
+/// The configured error pages, each with the content of its file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ErrorPages(Arc<[(ErrorPage, Bytes)]>);
 
 impl ErrorPages {
-    /// Reads the files, and adds to `errors` those that cannot be read. Blocks.
+    /// Reads the files, and adds an error for each that cannot be read. This call blocks the thread.
     pub(crate) fn read<'a>(
         pages: impl Iterator<Item = &'a ErrorPage>,
         errors: &mut Vec<ConfigError>,
@@ -30,8 +30,10 @@ impl ErrorPages {
         Self(read.into())
     }
 
-    /// The page for a status, and its content.
+    /// Returns the page that is configured for a status, and its content.
     pub(crate) fn get(&self, status: u16) -> Option<&(ErrorPage, Bytes)> {
-        self.0.iter().find(|it| it.0.statuses.contains(&status))
+        self.0
+            .iter()
+            .find(|(page, _)| page.statuses.contains(&status))
     }
 }

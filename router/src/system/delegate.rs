@@ -1,4 +1,4 @@
-//! Shared code of the stream adapters that change only what is read.
+//! Stream adapters that change only the bytes that are read share this implementation of writing.
 
 /// Implements `AsyncWrite` by passing every call to the field `io`.
 macro_rules! delegate_writes {

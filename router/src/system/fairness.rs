@@ -1,4 +1,4 @@
-//! Turns on a worker's thread, measured in bytes.
+//! Limits the bytes that a task may transfer before it yields the worker's thread.
 //!
 //! Tokio lets a task do 128 operations before it yields, whatever their size: 4 MiB of a download,
 //! and milliseconds of delay for every other client of the worker. So bytes count as operations too.
@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use tokio::task::coop;
 
-/// A turn is 256 KiB, read and written together.
+/// With Tokio's budget of 128 operations, a task yields after it has read or written 256 KiB in total.
 const BYTES_PER_OPERATION: usize = 2048;
 
 /// Counts `bytes` against the task's turn. Once that is used up, its sockets are pending until the

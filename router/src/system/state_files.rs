@@ -1,4 +1,4 @@
-//! Files in the state directory. They hold keys, so only the router's user can read them.
+//! Writes files in the state directory. They hold keys, so only the router's user can read them.
 
 use std::fs::DirBuilder;
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! What the kernel knows of a TCP connection.
+//! Reads the kernel's statistics of a TCP connection, with the socket option `TCP_INFO`.
 
 use std::os::fd::AsFd;
 
@@ -12,29 +12,29 @@ use nix::{getsockopt_impl, libc, sockopt_impl};
 #[expect(unreachable_pub, reason = "nix's macro makes the option public")]
 pub struct TcpInfo {
     _states: [u8; 2],
-    /// Timeouts in a row.
+    /// The number of consecutive retransmission timeouts.
     pub(crate) retransmits: u8,
     _timers: [u8; 21],
-    /// Segments in flight.
+    /// The number of segments that were sent and are not yet acknowledged.
     pub(crate) unacked: u32,
     _losses: [u32; 4],
-    /// Milliseconds ago.
+    /// The time since data was last sent, in milliseconds.
     pub(crate) last_data_sent: u32,
     _last_ack_sent: u32,
-    /// Milliseconds ago.
+    /// The time since data was last received, in milliseconds.
     pub(crate) last_data_recv: u32,
-    /// Milliseconds ago.
+    /// The time since an acknowledgement was last received, in milliseconds.
     pub(crate) last_ack_recv: u32,
     _metrics: [u32; 15],
     pub(crate) bytes_acked: u64,
     _counters: [u32; 5],
-    /// Microseconds.
+    /// The minimum round-trip time, in microseconds.
     pub(crate) min_rtt: u32,
 }
 
 sockopt_impl!(
     /// See tcp(7).
-    Info,
+    TcpInfoOption,
     GetOnly,
     libc::IPPROTO_TCP,
     libc::TCP_INFO,
@@ -43,7 +43,7 @@ sockopt_impl!(
 
 impl TcpInfo {
     pub(crate) fn of(socket: &impl AsFd) -> Option<Self> {
-        getsockopt(socket, Info).ok()
+        getsockopt(socket, TcpInfoOption).ok()
     }
 }
 

@@ -11,7 +11,7 @@ use rustls::crypto::aws_lc_rs;
 use super::certificate::PairSource;
 use super::store::unix_time;
 use super::{CertEntry, CertificateStore, ServedCertificate, TlsPolicy};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 type Entries = HashMap<Box<str>, Arc<CertEntry>, foldhash::fast::RandomState>;
 
@@ -90,7 +90,7 @@ impl AutomaticCertificates {
 
     /// The certificate of the name itself or of its wildcard, whichever expires later: the other one
     /// may no longer be renewed.
-    pub fn select(&self, host: &Host) -> Option<&Arc<CertEntry>> {
+    pub fn select(&self, host: &NormalizedHost) -> Option<&Arc<CertEntry>> {
         let parent = std::str::from_utf8(host.parent()).ok()?;
         match (self.exact.get(host.as_str()), self.wildcards.get(parent)) {
             (Some(exact), Some(wildcard)) if not_after(exact) < not_after(wildcard) => {

@@ -13,7 +13,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 use super::error::{Warning, WarningKind};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// Every scheme a served key may sign with (RFC 8446, section 4.2.3).
 const SCHEMES: [SignatureScheme; 10] = [
@@ -88,7 +88,7 @@ impl ServedCertificate {
 
     /// Whether a client that was shown this certificate would accept it for a host: by name, or by
     /// a wildcard that stands for exactly one label (RFC 9525, section 6.3).
-    pub fn covers(&self, host: &Host) -> bool {
+    pub fn covers(&self, host: &NormalizedHost) -> bool {
         let holds = |names: &[Box<str>], name: &[u8]| {
             names
                 .binary_search_by(|held| held.as_bytes().cmp(name))
@@ -310,7 +310,7 @@ impl Leaf {
                 Some(parent) => (parent, &mut wildcards),
                 None => (name, &mut exact),
             };
-            match Host::parse(rest) {
+            match NormalizedHost::parse(rest) {
                 Ok(host) if !host.is_literal() => names.push(host.as_str().into()),
                 _ => unusable.push(name.into()),
             }

@@ -9,7 +9,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::certificate::ServedCertificate;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// The certificates that serve a name, and the configuration that shows the first.
 pub struct CertEntry {
@@ -84,7 +84,7 @@ impl CertEntry {
     ///
     /// Of an entry with several certificates all must cover the host: which of them the client saw is
     /// not known until [`CertEntry::for_client`] has chosen.
-    pub fn covers(&self, host: &Host) -> bool {
+    pub fn covers(&self, host: &NormalizedHost) -> bool {
         self.certificates
             .iter()
             .all(|certificate| certificate.covers(host))

@@ -25,7 +25,7 @@ use super::entry::CertEntry;
 use super::error::{CertificateErrors, Warning, WarningKind};
 use super::policy::{Foundation, TlsPolicy};
 use super::tickets::SharedTickets;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 use assembly::Assembly;
 pub use notes::{LoadNotes, ReadPair, RefusedPair};
 use read::{Loaded, load_pairs, revive};
@@ -327,9 +327,9 @@ impl CertificateStore {
     pub fn select_or<'a>(
         &'a self,
         sni: Option<&str>,
-        other: impl FnOnce(&Host) -> Option<&'a Arc<CertEntry>>,
+        other: impl FnOnce(&NormalizedHost) -> Option<&'a Arc<CertEntry>>,
     ) -> Option<Arc<CertEntry>> {
-        sni.and_then(|name| Host::parse(name).ok())
+        sni.and_then(|name| NormalizedHost::parse(name).ok())
             .filter(|host| !host.is_literal())
             .and_then(|host| {
                 find(&self.exact, host.as_bytes())

@@ -19,7 +19,7 @@ use crate::limits::{
     Account, Accounts, Budget, Claim, Limit, Shared, Slots, Tenant, Usage, is_within_share,
 };
 use crate::observe::metrics::Shard;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 
 /// A shorter wait only smooths a burst, and is not reported.
 const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
@@ -105,7 +105,10 @@ impl Admission {
 
 impl Gate {
     /// Admits a request.
-    pub(crate) fn request(self: &Rc<Self>, settings: &Settings) -> Result<Admitted, Limit> {
+    pub(crate) fn request(
+        self: &Rc<Self>,
+        settings: &ReloadableSettings,
+    ) -> Result<Admitted, Limit> {
         // A request can occupy a client connection, so the tenants share as many as there are of those.
         let capacity = self.worker.budget.clients(settings.limits.connections);
         let account = &self.account;
@@ -128,7 +131,7 @@ impl Gate {
 
     /// Whether an admitted request must [wait](Self::wait_for_room). `connects`: it needs a connection of its own.
     #[inline]
-    pub(crate) fn is_crowded(&self, connects: bool, settings: &Settings) -> bool {
+    pub(crate) fn is_crowded(&self, connects: bool, settings: &ReloadableSettings) -> bool {
         !self.account.queues[usize::from(connects)].is_empty()
             || self.shortage(connects, settings).is_some()
     }
@@ -137,7 +140,7 @@ impl Gate {
     pub(crate) async fn wait_for_room(
         &self,
         connects: bool,
-        settings: &Settings,
+        settings: &ReloadableSettings,
     ) -> Result<(), Limit> {
         let shortage = || self.shortage(connects, settings);
         let queue = &self.account.queues[usize::from(connects)];
@@ -160,7 +163,7 @@ impl Gate {
 
     /// The share that is used up, if waiting can help.
     #[inline]
-    fn shortage(&self, connects: bool, settings: &Settings) -> Option<Limit> {
+    fn shortage(&self, connects: bool, settings: &ReloadableSettings) -> Option<Limit> {
         let account = &self.account;
         if !account.has_memory() {
             return Some(Limit::BufferShare);
@@ -192,13 +195,13 @@ impl Gate {
     }
 
     /// Admits a new connection for a request.
-    pub(super) fn descriptor(&self, settings: &Settings) -> Result<Descriptor, Limit> {
+    pub(super) fn descriptor(&self, settings: &ReloadableSettings) -> Result<Descriptor, Limit> {
         self.spare_descriptor(settings)
             .ok_or_else(|| self.reject(Limit::ConnectionShare))
     }
 
     /// A descriptor, if the tenant's share has room for one.
-    pub(super) fn spare_descriptor(&self, settings: &Settings) -> Option<Descriptor> {
+    pub(super) fn spare_descriptor(&self, settings: &ReloadableSettings) -> Option<Descriptor> {
         let (tenant, budget) = (&self.upstream.owner, &self.worker.budget);
         let capacity = budget.endpoints(settings.limits.connections);
         let own = self.own_sockets();

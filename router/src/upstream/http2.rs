@@ -20,7 +20,7 @@ use super::admission::{Gate, Permit};
 use super::connect::ConnectError;
 use super::endpoint::Endpoint;
 use crate::limits::Limit;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::timers::Timers;
 pub(crate) use connection::Place;
 use connection::{Connection, Opened};
@@ -92,7 +92,7 @@ impl Http2Pool {
         &self,
         endpoint: &Endpoint,
         gate: &Rc<Gate>,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         timers: &Rc<Timers>,
     ) -> Result<(Place, bool), ConnectError> {
         // Nobody overtakes those who wait.

@@ -32,7 +32,7 @@ use super::rest::Rest;
 use super::stream::Stream;
 use crate::limits::{Account, Accounts, Budget, Limit};
 use crate::observe::metrics::{Connect, Shard};
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::timers::Timers;
 pub(crate) use ejection::Verdict;
 use handshakes::Handshakes;
@@ -172,7 +172,7 @@ impl Pools {
     pub(crate) async fn http1(
         &self,
         gate: &Rc<Gate>,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         tried: &mut Tried,
         reuse: Reuse,
     ) -> Result<Lease, NoEndpoint> {
@@ -209,7 +209,7 @@ impl Pools {
         &self,
         state: &EndpointState,
         gate: &Gate,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         reuse: Reuse,
     ) -> Result<(Idle, bool), ConnectError> {
         let timeouts = &settings.timeouts;
@@ -238,7 +238,7 @@ impl Pools {
     pub(crate) async fn http2(
         &self,
         gate: &Rc<Gate>,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         tried: &mut Tried,
     ) -> Result<Http2Lease, NoEndpoint> {
         let upstream = &gate.upstream;
@@ -289,7 +289,11 @@ impl Pools {
     }
 
     /// Whether an endpoint of an HTTP/1.1 upstream also accepts HTTP/2 by ALPN. The connection stays in the pool.
-    pub(crate) async fn offers_http2(&self, gate: &Rc<Gate>, settings: &Settings) -> bool {
+    pub(crate) async fn offers_http2(
+        &self,
+        gate: &Rc<Gate>,
+        settings: &ReloadableSettings,
+    ) -> bool {
         match self.http2(gate, settings, &mut Tried::default()).await {
             Ok(_) => true,
             // A refused or closed connection says nothing about the protocol, and the request retries it.
@@ -298,7 +302,7 @@ impl Pools {
     }
 
     /// Keeps a connection whose last exchange ended cleanly.
-    pub(crate) fn put(&self, lease: Lease, settings: &Settings) {
+    pub(crate) fn put(&self, lease: Lease, settings: &ReloadableSettings) {
         let endpoint = Rc::clone(&lease.endpoint);
         let mut idle = endpoint.idle.borrow_mut();
         if idle.len() < settings.limits.idle_per_endpoint && lease.descriptor.may_idle() {
@@ -307,7 +311,7 @@ impl Pools {
     }
 
     #[inline]
-    fn idle(&self, lease: Lease, settings: &Settings) -> Idle {
+    fn idle(&self, lease: Lease, settings: &ReloadableSettings) -> Idle {
         Idle {
             stream: lease.stream,
             receive_buffer: lease.receive_buffer,
@@ -322,7 +326,7 @@ impl Pools {
     pub(crate) fn choose(
         &self,
         upstream: &Arc<Upstream>,
-        settings: &Settings,
+        settings: &ReloadableSettings,
         tried: &Tried,
     ) -> Option<Rc<EndpointState>> {
         let states = self.states(upstream);

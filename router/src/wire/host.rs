@@ -3,20 +3,20 @@
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Longest name in text form, without the trailing dot (RFC 1035, section 2.3.4).
+/// The maximum length of a name in text form, without the trailing dot (RFC 1035, section 2.3.4).
 const MAX_NAME: usize = 253;
-/// Longest label (RFC 1035, section 2.3.4).
+/// The maximum length of a label (RFC 1035, section 2.3.4).
 const MAX_LABEL: usize = 63;
 
 /// The normalised host of a request or of a TLS server name: ASCII lower case, without port and
 /// without trailing dot.
 ///
-/// Lives on the stack; making one allocates nothing.
+/// The text is stored inline, so parsing a host allocates nothing.
 #[derive(Clone, Copy)]
-pub struct Host {
+pub struct NormalizedHost {
     text: [u8; MAX_NAME],
     length: u8,
-    /// Length of the first label; equals `length` where there is no dot.
+    /// The length of the first label. It equals `length` if the host has no dot.
     first_label: u8,
     literal: bool,
 }
@@ -24,31 +24,31 @@ pub struct Host {
 /// A host that is neither a DNS name nor an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHost {
-    /// Nothing, or nothing but a dot.
+    /// The host is empty or a single dot.
     #[error("the host is empty")]
     Empty,
-    /// More than 253 bytes, or a label of more than 63.
+    /// The name has more than 253 bytes, or one of its labels has more than 63.
     #[error("the host exceeds the maximum length of a DNS name")]
     TooLong,
-    /// Two dots in a row, or a leading one.
+    /// The name starts with a dot, or has two dots in a row.
     #[error("the host has an empty label")]
     EmptyLabel,
-    /// A byte other than a letter, a digit, `-`, `_` or `.`.
+    /// The name has a byte other than a letter, a digit, `-`, `_` or `.`.
     #[error("the host contains a byte that is invalid in a DNS name")]
     ForbiddenByte,
-    /// Brackets that do not hold an IPv6 address (RFC 3986, section 3.2.2).
+    /// The host starts with a bracket, but is not an IPv6 address (RFC 3986, section 3.2.2).
     #[error("the host is not a valid IPv6 literal")]
     InvalidIpv6,
 }
 
-impl Host {
-    /// Normalises a host without port, as it stands in `Host`, `:authority` or SNI.
+impl NormalizedHost {
+    /// Normalises a host without port, as it appears in `Host`, `:authority` or SNI.
     ///
     /// Addresses (`192.0.2.1`, `[2001:db8::1]`) are valid hosts that no rule and no certificate
     /// matches. Percent-encoding and names that are not ASCII are refused: browsers send A-labels.
     ///
     /// # Errors
-    /// When the text is neither a DNS name nor an address.
+    /// Fails if the text is neither a DNS name nor an address.
     pub fn parse(raw: &str) -> Result<Self, InvalidHost> {
         let raw = raw.as_bytes();
         if raw.first() == Some(&b'[') {
@@ -78,7 +78,7 @@ impl Host {
             }
         }
         check_label(name.len() - label_start)?;
-        // Only what ends in a digit can be an address; a name rarely does.
+        // An IPv4 address ends in a digit and a name rarely does, so most names skip this parser.
         let literal = name.last().is_some_and(u8::is_ascii_digit)
             && std::str::from_utf8(name).is_ok_and(|name| name.parse::<Ipv4Addr>().is_ok());
         Ok(Self {
@@ -108,12 +108,12 @@ impl Host {
         })
     }
 
-    /// The host as text.
+    /// Returns the host as text.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(self.as_bytes()).expect("parse lets only ASCII through")
     }
 
-    /// The host as bytes, all of them ASCII.
+    /// Returns the host as bytes, all of them ASCII.
     pub fn as_bytes(&self) -> &[u8] {
         &self.text[..usize::from(self.length)]
     }
@@ -123,12 +123,12 @@ impl Host {
         self.literal
     }
 
-    /// What stands before the first dot.
+    /// Returns the label before the first dot.
     pub(crate) fn first_label(&self) -> &[u8] {
         &self.text[..usize::from(self.first_label)]
     }
 
-    /// What stands after the first dot; empty when there is none.
+    /// Returns the domain after the first dot, which is empty if the host has no dot.
     pub(crate) fn parent(&self) -> &[u8] {
         self.as_bytes()
             .get(usize::from(self.first_label) + 1..)
@@ -144,21 +144,21 @@ fn check_label(length: usize) -> Result<(), InvalidHost> {
     }
 }
 
-impl PartialEq for Host {
+impl PartialEq for NormalizedHost {
     fn eq(&self, other: &Self) -> bool {
         self.as_bytes() == other.as_bytes()
     }
 }
 
-impl Eq for Host {}
+impl Eq for NormalizedHost {}
 
-impl fmt::Debug for Host {
+impl fmt::Debug for NormalizedHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Host").field(&self.as_str()).finish()
     }
 }
 
-impl fmt::Display for Host {
+impl fmt::Display for NormalizedHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }

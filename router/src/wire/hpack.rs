@@ -1,4 +1,4 @@
-//! Finds `:path` in an HTTP/2 header block (RFC 7541) without decoding the rest. Pure.
+//! Finds `:path` in an HTTP/2 header block (RFC 7541) without decoding the rest.
 
 pub(crate) mod huffman;
 
@@ -7,28 +7,28 @@ use std::ops::Range;
 /// A literal `:path` field.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PathField<'a> {
-    /// Where its value stands in the block, with the length in front.
-    pub place: Range<usize>,
+    /// The position of the value in the block, including its length prefix.
+    pub value_range: Range<usize>,
     /// Whether the field enters the dynamic table, so that later requests can refer to it.
     pub indexed: bool,
-    value: Literal<'a>,
+    value: StringLiteral<'a>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Literal<'a> {
+struct StringLiteral<'a> {
     bytes: &'a [u8],
     huffman: bool,
 }
 
-/// The literal `:path` of a block. `None` if the path is an index, or the block is cut or malformed
-/// before its end.
+/// Finds the literal `:path` of a block. Returns `None` if the path is a table index, or if the block is
+/// truncated or malformed before the path ends.
 pub fn find_path(block: &[u8]) -> Option<PathField<'_>> {
     let mut rest = block;
     loop {
         let first = *rest.first()?;
         let index = match first {
             0x80.. | 0x20..0x40 => {
-                // An indexed field, or a new table size.
+                // This is an indexed field or a table size update, and neither has a literal.
                 integer(&mut rest, if first >= 0x80 { 7 } else { 5 })?;
                 continue;
             }
@@ -38,7 +38,7 @@ pub fn find_path(block: &[u8]) -> Option<PathField<'_>> {
         let is_path = match index {
             0 => literal(&mut rest)?.decode()? == b":path",
             4 | 5 => true,
-            // A regular field of the static table: the pseudo-header fields are over.
+            // This is a regular field of the static table, so no pseudo-header field can follow.
             15..=61 => return None,
             _ => false,
         };
@@ -46,7 +46,7 @@ pub fn find_path(block: &[u8]) -> Option<PathField<'_>> {
         let value = literal(&mut rest)?;
         if is_path {
             return Some(PathField {
-                place: start..block.len() - rest.len(),
+                value_range: start..block.len() - rest.len(),
                 indexed: first >= 0x40,
                 value,
             });
@@ -55,10 +55,11 @@ pub fn find_path(block: &[u8]) -> Option<PathField<'_>> {
 }
 
 impl PathField<'_> {
-    /// The path, unless it is ordinary: a slash and then visible ASCII that every URI may hold.
-    /// Allocates nothing for an ordinary one.
+    /// Returns the path, unless it is ordinary: a slash and then visible ASCII that every URI may hold.
+    /// An ordinary path causes no allocation.
     pub fn unusual(&self) -> Option<Vec<u8>> {
-        let (mut first, mut is_ordinary) = (None, true);
+        let mut first = None;
+        let mut is_ordinary = true;
         self.value.for_each(|byte| {
             first.get_or_insert(byte);
             is_ordinary &= byte.is_ascii_graphic() && !matches!(byte, b'"' | b'<' | b'>' | b'`');
@@ -71,7 +72,7 @@ impl PathField<'_> {
     }
 }
 
-impl Literal<'_> {
+impl StringLiteral<'_> {
     fn for_each(&self, emit: impl FnMut(u8)) -> bool {
         if self.huffman {
             return huffman::decode(self.bytes, emit);
@@ -86,7 +87,7 @@ impl Literal<'_> {
     }
 }
 
-/// Section 5.1. No index or length in a frame needs more than four further bytes.
+/// Decodes an integer (RFC 7541, section 5.1). No index or length in a frame needs more than four further bytes.
 pub(crate) fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     let mask = (1 << prefix_bits) - 1;
     let mut value = usize::from(*rest.split_off_first()?) & mask;
@@ -103,15 +104,15 @@ pub(crate) fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     None
 }
 
-/// Section 5.2.
-fn literal<'a>(rest: &mut &'a [u8]) -> Option<Literal<'a>> {
+/// Reads a string literal without decoding it (RFC 7541, section 5.2).
+fn literal<'a>(rest: &mut &'a [u8]) -> Option<StringLiteral<'a>> {
     let huffman = *rest.first()? >= 0x80;
     let length = integer(rest, 7)?;
     let bytes = rest.split_off(..length)?;
-    Some(Literal { bytes, huffman })
+    Some(StringLiteral { bytes, huffman })
 }
 
-/// What must hold for any bytes: a path is found as soon as it is complete, and not before. Returns
+/// Asserts that a path is found as soon as it is complete, and not before. Returns
 /// whether there is one.
 #[doc(hidden)]
 pub fn fuzz(block: &[u8]) -> bool {
@@ -119,8 +120,8 @@ pub fn fuzz(block: &[u8]) -> bool {
         return false;
     };
     let _ = field.unusual();
-    assert_eq!(find_path(&block[..field.place.end - 1]), None);
-    assert_eq!(find_path(&block[..field.place.end]), Some(field));
+    assert_eq!(find_path(&block[..field.value_range.end - 1]), None);
+    assert_eq!(find_path(&block[..field.value_range.end]), Some(field));
     true
 }
 
@@ -145,7 +146,7 @@ mod tests {
             let path = [b"/", &path[..]].concat();
             let block = [b"\x20\x82\x41\x01a", &[first, path.len() as u8][..], &path, b"\x87"].concat();
             let field = find_path(&block).unwrap();
-            prop_assert_eq!((field.place.clone(), field.indexed), (6..block.len() - 1, first == 0x44));
+            prop_assert_eq!((field.value_range.clone(), field.indexed), (6..block.len() - 1, first == 0x44));
             match field.unusual() {
                 Some(found) => prop_assert_eq!(found, path),
                 None => prop_assert!(http::uri::PathAndQuery::try_from(&path[..]).is_ok()),

@@ -1,15 +1,15 @@
-//! HTTP/1 without I/O: heads, bodies and the rules for passing them on.
+//! Parses and rewrites the heads and bodies of HTTP/1 messages, without I/O.
 //!
-//! Pure functions over bytes. `httparse` finds the fields; what an edge has to refuse on top of
-//! that (request smuggling, RFC 9112 section 11.2) is decided here, strictly: two parties that read
-//! one message differently are the hole, so whatever can be read in two ways is not passed on.
+//! `httparse` finds the fields, and these modules add the stricter checks that an edge proxy needs.
+//! Request smuggling (RFC 9112, section 11.2) relies on two parties that read one message differently,
+//! so the router never forwards a message that can be read in two ways.
 //!
-//! - [`scan`]: is it worth parsing yet;
-//! - [`head`]: a request head, [`response`]: an upstream's head;
-//! - [`target`]: request targets that are not ASCII;
-//! - [`body`]: where a body ends, and chunked coding in both directions;
-//! - [`rewrite`]: what is passed on to the other side;
-//! - [`refusal`]: why a request is refused, with status and a stable word for logs.
+//! - [`scan`] decides whether enough of a head has arrived to parse it.
+//! - [`head`] parses a request head, and [`response`] parses an upstream's response head.
+//! - [`target`] handles request targets that are not ASCII.
+//! - [`body`] finds the end of a body, and decodes and encodes chunks.
+//! - [`rewrite`] writes the head that the router forwards.
+//! - [`refusal`] lists the reasons to reject a request, each with a status and a stable name for logs.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The wire format of HTTP/3 (RFC 9114) and QPACK (RFC 9204). Pure, and fuzzed.
+//! The wire format of HTTP/3 (RFC 9114) and QPACK (RFC 9204). The parsers are pure functions, and are fuzzed.
 
 pub(crate) mod control;
 pub(crate) mod error;

@@ -1,49 +1,50 @@
-//! The header of the PROXY protocol, versions 1 and 2, by which a TCP load balancer names the client. Pure.
+//! The header of the PROXY protocol, versions 1 and 2, by which a TCP load balancer names the client.
 //!
-//! Specified in HAProxy's `doc/proxy-protocol.txt`.
+//! HAProxy's `doc/proxy-protocol.txt` specifies it. The parser keeps no state: the caller passes all bytes
+//! received so far. Once the parser has accepted or rejected them, further bytes never change that result.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Bytes after which [`parse`] always has a verdict: the longest header of version 1.
+/// [`parse`] never needs more bytes than this, which is the length of the longest header of version 1.
 pub const MAX_NEEDED: usize = 107;
 
 const V1: &[u8] = b"PROXY ";
 const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// The signature, version and command, family and transport, and the length of the rest.
+/// The fixed part of version 2 has the signature, version and command, family and transport, and the length of the rest.
 const V2_FIXED: usize = 16;
-/// Version 2 with each of its commands.
+/// These bytes combine version 2 with each of its commands.
 const LOCAL: u8 = 0x20;
 const PROXY: u8 = 0x21;
 
 /// A valid header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
-    /// Its length. In version 2 it includes extensions, which need not have arrived and are ignored.
+pub struct ProxyHeader {
+    /// The length of the header. In version 2 it includes extensions, which need not have arrived and are ignored.
     pub bytes: usize,
-    /// `None` if the balancer names no TCP client, as in a health check.
-    pub addresses: Option<Addresses>,
+    /// The addresses are `None` if the balancer names no TCP client, as in a health check.
+    pub addresses: Option<ProxiedAddresses>,
 }
 
 /// The two ends of the client's connection to the balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Addresses {
-    /// The client.
+pub struct ProxiedAddresses {
+    /// The address of the client.
     pub source: SocketAddr,
-    /// What it connected to.
+    /// The address that the client connected to.
     pub destination: SocketAddr,
 }
 
-/// Why the beginning of a connection is no header.
+/// Why the beginning of a connection is not a valid header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Invalid {
-    /// It has the signature of neither version.
+pub enum InvalidProxyHeader {
+    /// The input has the signature of neither version.
     Missing,
-    /// It has a signature and breaks the rules after it.
+    /// The input has a signature, but the bytes after it are invalid.
     Malformed,
 }
 
-impl Invalid {
-    /// Its name in logs and metrics.
+impl InvalidProxyHeader {
+    /// Returns the name of this error in logs and metrics.
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Missing => "proxy-header-missing",
@@ -55,8 +56,8 @@ impl Invalid {
 /// Parses the header at the beginning of `input`. `None` means that more bytes are needed.
 ///
 /// # Errors
-/// No further bytes can make it a header.
-pub fn parse(input: &[u8]) -> Result<Option<Header>, Invalid> {
+/// Fails if no further bytes can make the input a valid header.
+pub fn parse(input: &[u8]) -> Result<Option<ProxyHeader>, InvalidProxyHeader> {
     if input.starts_with(V1) {
         version_1(&input[..input.len().min(MAX_NEEDED)])
     } else if input.starts_with(V2) {
@@ -64,32 +65,32 @@ pub fn parse(input: &[u8]) -> Result<Option<Header>, Invalid> {
     } else if V1.starts_with(input) || V2.starts_with(input) {
         Ok(None)
     } else {
-        Err(Invalid::Missing)
+        Err(InvalidProxyHeader::Missing)
     }
 }
 
-fn version_1(input: &[u8]) -> Result<Option<Header>, Invalid> {
+fn version_1(input: &[u8]) -> Result<Option<ProxyHeader>, InvalidProxyHeader> {
     let Some(end) = memchr::memchr(b'\n', input) else {
         return if input.len() < MAX_NEEDED {
             Ok(None)
         } else {
-            Err(Invalid::Malformed)
+            Err(InvalidProxyHeader::Malformed)
         };
     };
     let line = input[V1.len()..end]
         .strip_suffix(b"\r")
-        .ok_or(Invalid::Malformed)?;
+        .ok_or(InvalidProxyHeader::Malformed)?;
     let addresses = match line == b"UNKNOWN" || line.starts_with(b"UNKNOWN ") {
         true => None,
-        false => Some(text_addresses(line).ok_or(Invalid::Malformed)?),
+        false => Some(text_addresses(line).ok_or(InvalidProxyHeader::Malformed)?),
     };
-    Ok(Some(Header {
+    Ok(Some(ProxyHeader {
         bytes: end + 1,
         addresses,
     }))
 }
 
-fn text_addresses(line: &[u8]) -> Option<Addresses> {
+fn text_addresses(line: &[u8]) -> Option<ProxiedAddresses> {
     let words: Vec<&str> = std::str::from_utf8(line).ok()?.split(' ').collect();
     let [family, source, destination, source_port, destination_port] = words[..] else {
         return None;
@@ -106,13 +107,13 @@ fn text_addresses(line: &[u8]) -> Option<Addresses> {
             port.parse().ok().filter(|_| is_plain)?,
         ))
     };
-    Some(Addresses {
+    Some(ProxiedAddresses {
         source: address(source, source_port)?,
         destination: address(destination, destination_port)?,
     })
 }
 
-fn version_2(input: &[u8]) -> Result<Option<Header>, Invalid> {
+fn version_2(input: &[u8]) -> Result<Option<ProxyHeader>, InvalidProxyHeader> {
     let Some(([.., command, family, high, low], rest)) = input.split_first_chunk::<V2_FIXED>()
     else {
         return Ok(None);
@@ -121,20 +122,20 @@ fn version_2(input: &[u8]) -> Result<Option<Header>, Invalid> {
     let (needed, addresses) = match (*command, family >> 4, family & 0xf) {
         (PROXY, 1, 1) => (12, binary_addresses::<4>(rest)),
         (PROXY, 2, 1) => (36, binary_addresses::<16>(rest)),
-        // Unspecified, UDP or a Unix socket.
+        // The transport is unspecified, UDP or a Unix socket, so there is no TCP client.
         (LOCAL, ..) | (PROXY, 0..=3, 0..=2) => (0, None),
-        _ => return Err(Invalid::Malformed),
+        _ => return Err(InvalidProxyHeader::Malformed),
     };
     if length < needed {
-        return Err(Invalid::Malformed);
+        return Err(InvalidProxyHeader::Malformed);
     }
-    Ok((rest.len() >= needed).then_some(Header {
+    Ok((rest.len() >= needed).then_some(ProxyHeader {
         bytes: V2_FIXED + length,
         addresses,
     }))
 }
 
-fn binary_addresses<const N: usize>(block: &[u8]) -> Option<Addresses>
+fn binary_addresses<const N: usize>(block: &[u8]) -> Option<ProxiedAddresses>
 where
     IpAddr: From<[u8; N]>,
 {
@@ -143,15 +144,15 @@ where
     let [a, b, c, d] = *block.first_chunk()?;
     let address =
         |ip, port| SocketAddr::new(IpAddr::from(ip).to_canonical(), u16::from_be_bytes(port));
-    Some(Addresses {
+    Some(ProxiedAddresses {
         source: address(*source, [a, b]),
         destination: address(*destination, [c, d]),
     })
 }
 
-/// A header of version 2. Without addresses it has the command LOCAL, which marks a health check.
-pub fn write(addresses: Option<Addresses>) -> Vec<u8> {
-    let Some(Addresses {
+/// Encodes a header of version 2. Without addresses it has the command LOCAL, which marks a health check.
+pub fn write(addresses: Option<ProxiedAddresses>) -> Vec<u8> {
+    let Some(ProxiedAddresses {
         source,
         destination,
     }) = addresses
@@ -166,12 +167,12 @@ pub fn write(addresses: Option<Addresses>) -> Vec<u8> {
         (IpAddr::V4(from), IpAddr::V4(to)) => (0x11, [from.octets(), to.octets()].concat()),
         (from, to) => (0x21, [v6(from), v6(to)].concat()),
     };
-    let ports = [source, destination].map(|it| it.port().to_be_bytes());
+    let ports = [source, destination].map(|address| address.port().to_be_bytes());
     let length = ips.len() as u8 + 4;
     [V2, &[PROXY, family, 0, length], &ips, ports.as_flattened()].concat()
 }
 
-/// What must hold for any bytes: the verdict does not depend on how they arrive, comes within
+/// Asserts that the parser's result does not depend on how they arrive, comes within
 /// [`MAX_NEEDED`] bytes, and needs no byte that follows the header.
 #[doc(hidden)]
 pub fn fuzz(input: &[u8]) {
@@ -179,7 +180,9 @@ pub fn fuzz(input: &[u8]) {
     for end in 0..=input.len().min(2 * MAX_NEEDED) {
         match parse(&input[..end]) {
             Ok(None) => {
-                assert!(end < MAX_NEEDED && !matches!(whole, Ok(Some(it)) if it.bytes <= end))
+                assert!(
+                    end < MAX_NEEDED && !matches!(whole, Ok(Some(header)) if header.bytes <= end)
+                )
             }
             verdict => assert_eq!(verdict, whole, "the first {end} bytes"),
         }
@@ -232,7 +235,7 @@ mod tests {
     fn a_written_header_is_read_back() {
         let pair = |source: &str, destination: &str| {
             let [source, destination] = [source, destination].map(|it| it.parse().unwrap());
-            Some(Addresses {
+            Some(ProxiedAddresses {
                 source,
                 destination,
             })
@@ -245,7 +248,7 @@ mod tests {
         ] {
             let written = write(addresses);
             assert_eq!(written.len(), bytes);
-            assert_eq!(parse(&written), Ok(Some(Header { bytes, addresses })));
+            assert_eq!(parse(&written), Ok(Some(ProxyHeader { bytes, addresses })));
         }
     }
 
@@ -255,8 +258,8 @@ mod tests {
             let [source, destination] = [0, 1].map(|at| SocketAddr::new(ips[at].to_canonical(), ports[at]));
             for header in encoded(ips, ports, &more) {
                 let input = [&header[..], &more].concat();
-                let addresses = Some(Addresses { source, destination });
-                prop_assert_eq!(parse(&input), Ok(Some(Header { bytes: header.len(), addresses })));
+                let addresses = Some(ProxiedAddresses { source, destination });
+                prop_assert_eq!(parse(&input), Ok(Some(ProxyHeader { bytes: header.len(), addresses })));
                 fuzz(&input);
             }
         }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{ClientSocket, READ_BYTES};
-use crate::limits::traffic::Dropped;
+use crate::limits::traffic::DropKind;
 use crate::limits::{Claim, Pressure, Shared, buffers, fair_order};
 use crate::system::tcp_info::TcpInfo;
 use crate::timers::Timers;
@@ -55,7 +55,7 @@ impl Entry {
                 .stalled_for(now)
                 .is_some_and(|it| pressure.ends(it, it))
             {
-                account.count_drop(Dropped::Transfer);
+                account.count_drop(DropKind::Transfer);
                 return self.socket.reset();
             }
             if let Some(tcp) = self.socket.tcp_if_any() {
@@ -113,7 +113,7 @@ impl Connections {
         let Some(socket) = self.next_evictable(timers) else {
             return false;
         };
-        socket.account().count_drop(Dropped::Connection);
+        socket.account().count_drop(DropKind::Connection);
         match socket.timer().idle_from() {
             Some(_) => socket.timer().evict(),
             None => socket.reset(),

@@ -15,7 +15,7 @@ use crate::limits::Budget;
 use crate::observe::access_log::Logger;
 use crate::observe::metrics::{Listener, Shard};
 use crate::route::snapshot::Snapshot;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::timers::Timers;
 use crate::upstream::Pools;
 
@@ -33,7 +33,7 @@ pub(crate) struct Worker {
     /// The snapshot in use. Counted per worker, so that no request touches a shared counter.
     snapshot: RefCell<SnapshotRef>,
     /// A copy of its settings, which a request can keep without keeping all routes.
-    settings: RefCell<Rc<Settings>>,
+    settings: RefCell<Rc<ReloadableSettings>>,
     budget: Arc<Budget>,
     date: RefCell<Rc<str>>,
     clients: RefCell<Connections>,
@@ -75,7 +75,7 @@ impl Worker {
             buffers: Buffers::default(),
             serves_http3: Cell::new(false),
             published,
-            settings: RefCell::new(Rc::new(Settings::clone(&snapshot.settings))),
+            settings: RefCell::new(Rc::new(ReloadableSettings::clone(&snapshot.settings))),
             budget,
             snapshot: RefCell::new(Rc::new(snapshot)),
             date: RefCell::new(http_date()),
@@ -93,7 +93,7 @@ impl Worker {
         if !Arc::ptr_eq(&newest, &current) {
             if !Arc::ptr_eq(&newest.settings, &current.settings) {
                 self.settings
-                    .replace(Rc::new(Settings::clone(&newest.settings)));
+                    .replace(Rc::new(ReloadableSettings::clone(&newest.settings)));
             }
             *current = Rc::new(Arc::clone(&newest));
         }
@@ -101,7 +101,7 @@ impl Worker {
     }
 
     /// The settings of the snapshot that [`Self::snapshot`] returned last.
-    pub(crate) fn settings(&self) -> Rc<Settings> {
+    pub(crate) fn settings(&self) -> Rc<ReloadableSettings> {
         Rc::clone(&self.settings.borrow())
     }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::problems::{Severity, problems};
 use super::{EndpointCounts, View, certificates, tenants};
 use crate::control::Outcome;
-use crate::limits::traffic::Traffic;
+use crate::limits::traffic::TrafficCounts;
 use crate::observe::acme::NameState;
 
 pub(super) fn overview(view: &View<'_>) -> Value {
@@ -42,8 +42,8 @@ pub(super) fn overview(view: &View<'_>) -> Value {
         "now": unix_seconds(SystemTime::now()),
         "started": unix_seconds(admin.metrics.started()),
         "host": nix::sys::utsname::uname().ok().map(|it| it.nodename().to_string_lossy().into_owned()),
-        "most_requests": tenants::leader(&tenants, Traffic::requests),
-        "most_errors": tenants::leader(&tenants, Traffic::server_errors),
+        "most_requests": tenants::leader(&tenants, TrafficCounts::requests),
+        "most_errors": tenants::leader(&tenants, TrafficCounts::server_errors),
         "traffic": admin.history.points(),
         "counts": {
             "routes": view.snapshot.routes.len(),

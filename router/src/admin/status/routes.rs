@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::table::{Selection, contains};
 use super::{Health, View};
 use crate::route::{Origin, RouteTarget};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// Endpoints that a row lists, the failing ones first.
 const SHOWN_ENDPOINTS: usize = 6;
@@ -14,7 +14,7 @@ const SHOWN_ENDPOINTS: usize = 6;
 pub(super) fn table(view: &View<'_>, selection: &Selection) -> Value {
     let routes = &view.snapshot.routes;
     // A full host name also finds the wildcard rule that serves it.
-    let serving = |word: &String| routes.lookup(&Host::parse(word).ok()?);
+    let serving = |word: &String| routes.lookup(&NormalizedHost::parse(word).ok()?);
     let words: Vec<_> = selection.words.iter().map(|it| (it, serving(it))).collect();
     let is_wanted = |route: &&RouteTarget| {
         let matches = |(word, serving): &(&String, Option<&std::sync::Arc<RouteTarget>>)| {

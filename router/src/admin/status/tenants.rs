@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 use super::table::Selection;
 use super::{EndpointCounts, View, routes};
-use crate::limits::traffic::{Reading, Traffic};
+use crate::limits::traffic::{TrafficCounts, TrafficReading};
 use crate::limits::{Limit, Tenant};
 
 /// The routes of one tenant, counted.
 pub(super) struct Summary<'a> {
     tenant: &'a Tenant,
-    traffic: Reading,
+    traffic: TrafficReading,
     routes: usize,
     failing_routes: usize,
     pub(super) endpoints: EndpointCounts,
@@ -51,9 +51,9 @@ pub(super) fn table(view: &View<'_>, selection: &Selection) -> Value {
             && (!selection.failing || it.state() != "ok")
     });
     let count = if selection.failing {
-        Traffic::server_errors
+        TrafficCounts::server_errors
     } else {
-        Traffic::requests
+        TrafficCounts::requests
     };
     selection.page(
         rows,
@@ -63,7 +63,10 @@ pub(super) fn table(view: &View<'_>, selection: &Selection) -> Value {
 }
 
 /// The tenant with the highest recent count, unless that is zero.
-pub(super) fn leader<'a>(tenants: &[Summary<'a>], count: fn(&Traffic) -> u64) -> Option<&'a str> {
+pub(super) fn leader<'a>(
+    tenants: &[Summary<'a>],
+    count: fn(&TrafficCounts) -> u64,
+) -> Option<&'a str> {
     let (most, name) = tenants
         .iter()
         .map(|it| (count(&it.traffic.recent), it.tenant.name()))
@@ -92,9 +95,9 @@ fn row(summary: &Summary<'_>) -> Value {
     json!({
         "name": tenant.name(),
         "state": summary.state(),
-        "requests": summary.traffic.rate(Traffic::requests),
-        "server_errors": summary.traffic.rate(Traffic::server_errors),
-        "bytes": summary.traffic.rate(Traffic::bytes),
+        "requests": summary.traffic.rate(TrafficCounts::requests),
+        "server_errors": summary.traffic.rate(TrafficCounts::server_errors),
+        "bytes": summary.traffic.rate(TrafficCounts::bytes),
         "latency": summary.traffic.recent.mean_latency(),
         "routes": summary.routes,
         "failing_routes": summary.failing_routes,

@@ -11,7 +11,7 @@ use crate::control::{Control, LeftOutReason};
 use crate::observe::metrics::Metrics;
 use crate::route::Origin;
 use crate::route::snapshot::Snapshot;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 pub(super) fn host(text: &str) -> HostMatch {
     HostMatch::parse(text).unwrap()
@@ -86,7 +86,7 @@ fn a_route_comes_is_replaced_and_goes() {
     assert_eq!((first.generation, second.generation), (1, 2));
     assert!(Arc::ptr_eq(&first.certificates, &second.certificates));
     assert!(Arc::ptr_eq(&first.settings, &second.settings));
-    let shop = Host::parse("shop.example.org").unwrap();
+    let shop = NormalizedHost::parse("shop.example.org").unwrap();
     assert!(
         first.routes.lookup(&shop).is_none(),
         "a request keeps the snapshot that it began with"

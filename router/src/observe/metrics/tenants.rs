@@ -6,16 +6,16 @@ use daemon::prometheus::{Kind, Page};
 use daemon::write_metrics;
 
 use super::STATUS_CLASSES;
-use crate::limits::traffic::{BOUNDS, Reading, Traffic};
+use crate::limits::traffic::{LATENCY_BOUNDS, TrafficCounts, TrafficReading};
 use crate::limits::{Limit, Tenant, Tenants};
 
 /// Tenants whose traffic is listed, for each of the [`RANKINGS`].
 const TOP: usize = 50;
-const RANKINGS: [fn(&Traffic) -> u64; 4] = [
-    Traffic::server_errors,
+const RANKINGS: [fn(&TrafficCounts) -> u64; 4] = [
+    TrafficCounts::server_errors,
     |it| it.dropped.iter().sum(),
-    Traffic::bytes,
-    Traffic::requests,
+    TrafficCounts::bytes,
+    TrafficCounts::requests,
 ];
 
 pub(super) fn render(page: &mut Page, tenants: Option<&Tenants>) {
@@ -45,7 +45,7 @@ pub(super) fn render(page: &mut Page, tenants: Option<&Tenants>) {
 }
 
 /// Keeps the leaders of each ranking by recent traffic. Totals break ties, so that the choice is stable.
-fn keep_top(readings: &mut Vec<(&str, Reading)>) {
+fn keep_top(readings: &mut Vec<(&str, TrafficReading)>) {
     for (index, count) in RANKINGS.iter().enumerate() {
         if let Some(rest) = readings.get_mut(index * TOP..).filter(|it| it.len() > TOP) {
             rest.select_nth_unstable_by_key(TOP, |(name, it)| {
@@ -58,7 +58,7 @@ fn keep_top(readings: &mut Vec<(&str, Reading)>) {
 }
 
 /// Zeros are included, because Prometheus sees no increase in a series' first sample.
-fn render_traffic(page: &mut Page, readings: &[(&str, Reading)]) {
+fn render_traffic(page: &mut Page, readings: &[(&str, TrafficReading)]) {
     let each = |labels: &'static [&str]| {
         readings.iter().flat_map(move |(tenant, reading)| {
             (0..labels.len()).map(move |index| (tenant, &reading.total, index, labels[index]))
@@ -80,10 +80,10 @@ fn render_traffic(page: &mut Page, readings: &[(&str, Reading)]) {
         Kind::Histogram,
         "Time until the response head, of the top tenants' completed requests.",
     );
-    for (tenant, Reading { total, .. }) in readings {
+    for (tenant, TrafficReading { total, .. }) in readings {
         page.histogram(
             &[("tenant", tenant)],
-            &BOUNDS,
+            &LATENCY_BOUNDS,
             &total.durations,
             total.microseconds,
         );
@@ -100,10 +100,10 @@ mod tests {
         let all = Vec::from_iter((0..10_000).map(|it| tenants.tenant(&format!("t{it}").into())));
         for (tenant, index) in all.iter().zip(0..) {
             let statuses = [0, 0, index, 0, 0, u64::from(index == 7)];
-            tenant.traffic.add(&Traffic {
+            tenant.traffic.add(&TrafficCounts {
                 statuses,
                 sent: u64::from(index == 9),
-                ..Traffic::default()
+                ..TrafficCounts::default()
             });
         }
         let mut page = Page::default();

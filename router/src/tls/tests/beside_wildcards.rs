@@ -8,7 +8,7 @@ use rustls::SignatureScheme;
 use super::clients::{ECDSA_SCHEMES, RSA_SCHEMES, TLS12, TLS13, client_of, shake, shown};
 use super::pairs::{Directory, ECDSA, RSA};
 use crate::tls::CertificateStore;
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 const ED25519: &SignatureAlgorithm = &PKCS_ED25519;
 const P384: &SignatureAlgorithm = &PKCS_ECDSA_P384_SHA384;
@@ -94,7 +94,7 @@ async fn a_connection_carries_what_the_certificate_holds_that_was_shown() {
         let client = Arc::new(client_of(TLS13, schemes));
         let (served, _) = shake(&store, &client, "shop.example.org").await;
         let entry = served.expect("a handshake").certificate;
-        let host = Host::parse(host).expect("a host");
+        let host = NormalizedHost::parse(host).expect("a host");
         assert_eq!(entry.covers(&host), covered, "{host:?}");
     }
 }

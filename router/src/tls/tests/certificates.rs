@@ -10,11 +10,11 @@ use certificates::pki::{Authority, Pair};
 
 use super::pairs::{Directory, ECDSA, RSA, selected};
 use crate::tls::{Algorithm, CertificateStore, TlsPolicy, WarningKind};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 fn covers(store: &CertificateStore, sni: &str, host: &str) -> bool {
     let entry = store.select(Some(sni)).expect("an entry");
-    entry.covers(&Host::parse(host).expect("a host"))
+    entry.covers(&NormalizedHost::parse(host).expect("a host"))
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::Line;
 use super::shared_stream::SharedStream;
 use super::window::Window;
 use crate::limits::Account;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::timers::{Timer, Timers};
 use crate::upstream::admission::{Descriptor, Permit};
 use crate::upstream::connect::{ConnectError, Wanted, connect};
@@ -97,7 +97,7 @@ pub(super) async fn open(
     endpoint: &Endpoint,
     descriptor: Descriptor,
     account: Option<&Rc<Account>>,
-    settings: &Settings,
+    settings: &ReloadableSettings,
     timers: &Rc<Timers>,
 ) -> Result<Opened, ConnectError> {
     let patience = settings.timeouts.connect;
@@ -327,7 +327,7 @@ impl Drop for Place {
 }
 
 impl Keepalive {
-    fn new(window: u32, settings: &Settings, timers: &Rc<Timers>) -> Self {
+    fn new(window: u32, settings: &ReloadableSettings, timers: &Rc<Timers>) -> Self {
         let every = settings
             .timeouts
             .upstream_idle

@@ -14,7 +14,7 @@ use crate::control::Control;
 use crate::control::tests::Files;
 use crate::limits::Budget;
 use crate::observe::metrics::Metrics;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::timers::Timers;
 use crate::upstream::admission::{Admission, Gate};
 use crate::upstream::connect::ConnectError;
@@ -25,7 +25,7 @@ struct Scene {
     pool: Http2Pool,
     endpoint: Endpoint,
     gate: Rc<Gate>,
-    settings: Settings,
+    settings: ReloadableSettings,
     timers: Rc<Timers>,
     server: Rc<Server>,
 }
@@ -38,14 +38,14 @@ struct Server {
     leave: RefCell<Vec<tokio::sync::oneshot::Sender<()>>>,
 }
 
-fn gate_and_settings() -> (Rc<Gate>, Settings) {
+fn gate_and_settings() -> (Rc<Gate>, ReloadableSettings) {
     let files = Files::new();
     let metrics = Arc::new(Metrics::new(std::time::SystemTime::now()));
     let control = Control::start(&files.config(), metrics).unwrap();
     let snapshot = control.published().load();
     let admission = Admission::new(Arc::new(Budget::new(1024, 1)), Arc::default());
     let gate = admission.gate(&snapshot.routes.iter().next().unwrap().upstream);
-    (gate, Settings::clone(&snapshot.settings))
+    (gate, ReloadableSettings::clone(&snapshot.settings))
 }
 
 async fn serve(listener: TcpListener, server: Rc<Server>, streams: u32) {

@@ -10,7 +10,7 @@ use config::router::Timeouts;
 use super::{Active, EndpointState, Idle, Pools};
 use crate::limits::may_log;
 use crate::observe::metrics::Connect;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::upstream::admission::Gate;
 use crate::upstream::connect::{ConnectError, connect_to_check};
 use crate::upstream::{HostId, Upstream};
@@ -43,7 +43,7 @@ impl Pools {
         attempt: &Active,
         host: HostId,
         verdict: Verdict,
-        settings: &Settings,
+        settings: &ReloadableSettings,
     ) {
         let (state, timeouts) = (&attempt.state, &settings.timeouts);
         let later = |after| self.timers.later(after);
@@ -107,7 +107,12 @@ impl Pools {
     }
 
     /// Looks whether an endpoint is back, by a connection that no client waits for.
-    pub(super) fn look_for(&self, state: &Rc<EndpointState>, gate: &Gate, settings: &Settings) {
+    pub(super) fn look_for(
+        &self,
+        state: &Rc<EndpointState>,
+        gate: &Gate,
+        settings: &ReloadableSettings,
+    ) {
         let Some(descriptor) = gate.spare_descriptor(settings) else {
             return;
         };

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use super::{EndpointState, Idle, Lease, Pools, is_quiet};
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::upstream::admission::Gate;
 
 /// Where a client's connection keeps its endpoint connection between requests.
@@ -63,7 +63,7 @@ impl Pools {
         slot: &PrivateSlot,
         owner: IpAddr,
         lease: Lease,
-        settings: &Settings,
+        settings: &ReloadableSettings,
     ) {
         if lease.descriptor.may_idle() {
             slot.0.set(Some(Box::new(Private {

@@ -16,18 +16,18 @@ use crate::control::Control;
 use crate::control::tests::Files;
 use crate::limits::{Budget, Limit, Shared};
 use crate::observe::metrics::Metrics;
-use crate::settings::Settings;
+use crate::settings::ReloadableSettings;
 use crate::timers::Timers;
 use crate::upstream::health::Unhealthy;
 use crate::upstream::{HostId, Upstream};
-use crate::wire::host::Host;
+use crate::wire::host::NormalizedHost;
 
 /// A worker's pools and a control plane with one route of the registry.
 struct Scene {
     control: Control,
     timers: Rc<Timers>,
     pools: Pools,
-    settings: Arc<Settings>,
+    settings: Arc<ReloadableSettings>,
     _files: Files,
 }
 
@@ -66,7 +66,7 @@ impl Scene {
         self.control
             .apply_registry(RegistryUpdate::Changes(vec![change]));
         let snapshot = self.control.published().load();
-        let host = Host::parse("shop.example.org").unwrap();
+        let host = NormalizedHost::parse("shop.example.org").unwrap();
         Arc::clone(&snapshot.routes.lookup(&host).unwrap().upstream)
     }
 
