@@ -5,23 +5,27 @@
 //! requests then go to the next best match. Every master runs this loop; they all reach the same result.
 
 mod conflicts;
+mod objects;
 mod placeholders;
+mod plan;
+#[cfg(test)]
+mod tests;
 mod verdicts;
 
 use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use kube::Client;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, WatchParams};
-use kube::core::Request;
-use serde_json::{Value, json};
-use tokio::time::sleep;
+use kube::api::{ListParams, Patch};
+use serde_json::json;
 
 pub use self::conflicts::{CLASS, CLOSED, DENY_LIST, MERGEABLE, OFF, PROTECTIONS, is_active};
+use self::objects::Ingress;
 pub use self::placeholders::{NAMESPACE, PLACEHOLDER};
-use self::verdicts::Verdicts;
+use self::plan::GuardPlan;
+use crate::controller::{self, Controller, Round};
 use crate::host::call::kubernetes::client;
-use crate::kube_api::{SETTLE, allowing, changed, send, text, warning};
+use crate::kube_api::{Collection, EventType, NewEvent, ObjectMeta, ObjectReference, allowing};
 
 /// Its systemd unit.
 pub const UNIT: &str = "gatehouse-ingress-guard.service";
@@ -29,98 +33,59 @@ pub const UNIT: &str = "gatehouse-ingress-guard.service";
 pub const USER: &str = "gatehouse:ingress-guard";
 /// Its kubeconfig.
 pub const KUBECONFIG: &str = "/etc/kubernetes/ingress-guard.conf";
-const API: &str = "/apis/networking.k8s.io/v1";
-const EVENTS: &str = "/api/v1/events";
-/// The time between rounds while the watch reports nothing.
-const IDLE: Duration = Duration::from_secs(30);
 /// How long the controller may take to give a new Ingress its address.
 const GRACE: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_secs(2);
 
 pub(crate) fn run() -> Result<()> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(control())
+    controller::run(async {
+        let client = client(KUBECONFIG, true).await?;
+        Ok(IngressGuard { client })
+    })
 }
 
-async fn control() -> Result<()> {
-    let client = client(KUBECONFIG, true).await?;
-    let (path, mut logged) = (format!("{API}/ingresses"), String::new());
-    loop {
-        match round(&client, &path).await {
-            Ok([version, events_version]) => {
-                let of_controller = WatchParams::default().fields(verdicts::EVENTS);
-                logged.clear();
-                let earliest = sleep(SETTLE);
-                tokio::select! {
-                    event = changed(&client, &path, WatchParams::default(), &version) => {
-                        if event.is_none() {
-                            sleep(RETRY).await;
-                        }
-                    }
-                    Some(()) = changed(&client, EVENTS, of_controller, &events_version) => {}
-                    () = sleep(IDLE) => {}
-                }
-                earliest.await;
-            }
-            Err(error) => {
-                let error = format!("{error:#}");
-                if error != logged {
-                    tracing::warn!(error, "will retry");
-                }
-                logged = error;
-                sleep(RETRY).await;
-            }
+struct IngressGuard {
+    client: Client,
+}
+
+impl Controller for IngressGuard {
+    const RESYNC: Duration = Duration::from_secs(30);
+
+    async fn reconcile(&mut self, round: &mut Round) -> Result<()> {
+        let client = &self.client;
+        let ingresses = round.list_and_watch(client, &ListParams::default()).await?;
+        let of_controller = ListParams::default().fields(verdicts::EVENTS);
+        let events = round.list_and_watch(client, &of_controller).await;
+        // Most conflicts show without the events, so the round continues if they cannot be listed.
+        let events = round.note(events);
+        let old = daemon::timestamp::rfc3339_seconds(SystemTime::now() - GRACE);
+        let plan = GuardPlan::new(&ingresses, events.as_ref(), &old);
+        for (ingress, reason) in plan.annotations {
+            let outcome = set_closed(client, &ingress.metadata, reason.as_deref()).await;
+            round.note(allowing(404, outcome));
         }
+        // Another master may have created or deleted the same placeholder first.
+        let placeholders = Collection::namespaced::<Ingress>(client, NAMESPACE);
+        for placeholder in plan.missing_placeholders {
+            round.note(allowing(409, placeholders.create(&placeholder).await));
+        }
+        for name in plan.obsolete_placeholders {
+            round.note(allowing(404, placeholders.delete(name).await));
+        }
+        Ok(())
     }
 }
 
-/// Returns the resource versions of the Ingresses and the events. One request's failure does not hold up the others.
-async fn round(client: &Client, path: &str) -> Result<[String; 2]> {
-    let list = send(client, Request::new(path).list(&ListParams::default())?).await?;
-    let of_controller = ListParams::default().fields(verdicts::EVENTS);
-    let (events, mut result) = match send(client, Request::new(EVENTS).list(&of_controller)?).await
-    {
-        Ok(events) => (events, Ok(())),
-        Err(error) => (Value::Null, Err(error)),
-    };
-    let [ingresses, reports] =
-        [&list, &events].map(|it| it["items"].as_array().map_or(&[][..], Vec::as_slice));
-    let old = daemon::timestamp::rfc3339_seconds(SystemTime::now() - GRACE);
-    let verdicts = Verdicts::new(reports, &old);
-    for (ingress, reason) in conflicts::changes(ingresses, &verdicts) {
-        let outcome = set_closed(client, &ingress["metadata"], reason.as_deref()).await;
-        result = result.and(allowing(404, outcome));
-    }
-    let (missing, obsolete) = placeholders::changes(ingresses, &verdicts);
-    let own = Request::new(format!("{API}/namespaces/{NAMESPACE}/ingresses"));
-    for ingress in missing {
-        let request = own.create(&PostParams::default(), ingress.to_string().into())?;
-        result = result.and(allowing(409, send(client, request).await.map(drop)));
-    }
-    for name in obsolete {
-        let request = own.delete(name, &DeleteParams::default())?;
-        result = result.and(allowing(404, send(client, request).await.map(drop)));
-    }
-    result.map(|()| [list, events].map(|it| text(&it["metadata"]["resourceVersion"]).to_owned()))
-}
-
-async fn set_closed(client: &Client, metadata: &Value, reason: Option<&str>) -> Result<()> {
-    let [namespace, name, uid] = ["namespace", "name", "uid"].map(|it| text(&metadata[it]));
+async fn set_closed(client: &Client, metadata: &ObjectMeta, reason: Option<&str>) -> Result<()> {
     let patch = json!({"metadata": {"annotations": {CLOSED: reason}}});
-    let ingresses = Request::new(format!("{API}/namespaces/{namespace}/ingresses"));
-    send(
-        client,
-        ingresses.patch(name, &PatchParams::default(), &Patch::Merge(&patch))?,
-    )
-    .await?;
+    let ingresses = Collection::namespaced::<Ingress>(client, &metadata.namespace);
+    ingresses.patch(&metadata.name, Patch::Merge(patch)).await?;
     let Some(reason) = reason else { return Ok(()) };
-    let now = daemon::timestamp::rfc3339_seconds(SystemTime::now());
-    let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "namespace": namespace, "name": name, "uid": uid});
-    let message = format!("All requests get 403: {reason}");
-    let event = warning(&ingress, USER, "Closed", &message, &now);
-    let events = Request::new(format!("/api/v1/namespaces/{namespace}/events"));
-    let request = events.create(&PostParams::default(), event.to_string().into())?;
-    allowing(409, send(client, request).await.map(drop))
+    let event = NewEvent {
+        object: &ObjectReference::new("networking.k8s.io/v1", "Ingress", metadata),
+        event_type: EventType::Warning,
+        component: USER,
+        reason: "Closed",
+        message: &format!("All requests get 403: {reason}"),
+    };
+    event.create(client).await
 }

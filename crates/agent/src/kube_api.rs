@@ -1,33 +1,84 @@
-//! What the agent's controllers share in their requests to the Kubernetes API.
+//! The requests that the agent's controllers send to the Kubernetes API.
+//!
+//! Our types declare only the fields that a controller reads. This module therefore has no way to replace an object: every
+//! update is a patch, which leaves the fields that it does not name as they are.
 
-use std::pin::pin;
+mod events;
+mod list;
+mod objects;
+#[cfg(test)]
+pub(crate) mod scripted;
+
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures_util::StreamExt as _;
 use kube::Client;
-use kube::api::{WatchEvent, WatchParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::timeout;
 
-/// The shortest time between a controller's rounds, so that a burst of changes shares one.
-pub(crate) const SETTLE: Duration = Duration::from_millis(200);
+pub(crate) use self::events::{Event, EventType, NewEvent, ObjectReference};
+pub(crate) use self::list::ObjectList;
+pub(crate) use self::objects::{
+    KubeObject, LoadBalancedStatus, LoadBalancerIngress, Node, ObjectMeta, PortStatus, Resource,
+    from_json,
+};
+
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns when an object has changed since the list with this resource version, or `None` if the watch fails or ends.
-pub(crate) async fn changed(
+/// The objects of one resource, in one namespace or in the whole cluster.
+pub(crate) struct Collection<'a> {
+    client: &'a Client,
+    requests: Request,
+}
+
+impl<'a> Collection<'a> {
+    pub(crate) fn cluster_wide<T: KubeObject>(client: &'a Client) -> Self {
+        let requests = Request::new(T::RESOURCE.path());
+        Self { client, requests }
+    }
+
+    pub(crate) fn namespaced<T: KubeObject>(client: &'a Client, namespace: &str) -> Self {
+        let requests = Request::new(T::RESOURCE.path_in(namespace));
+        Self { client, requests }
+    }
+
+    pub(crate) async fn create(&self, object: &Value) -> Result<()> {
+        let request = self
+            .requests
+            .create(&PostParams::default(), object.to_string().into())?;
+        send(self.client, request).await.map(drop)
+    }
+
+    pub(crate) async fn patch(&self, name: &str, patch: Patch<Value>) -> Result<()> {
+        let request = self.requests.patch(name, &PatchParams::default(), &patch)?;
+        send(self.client, request).await.map(drop)
+    }
+
+    pub(crate) async fn patch_status(&self, name: &str, patch: Patch<Value>) -> Result<()> {
+        let request =
+            self.requests
+                .patch_subresource("status", name, &PatchParams::default(), &patch)?;
+        send(self.client, request).await.map(drop)
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<()> {
+        let request = self.requests.delete(name, &DeleteParams::default())?;
+        send(self.client, request).await.map(drop)
+    }
+}
+
+/// Lists the selected objects of all namespaces.
+pub(crate) async fn list<T: KubeObject>(
     client: &Client,
-    path: &str,
-    parameters: WatchParams,
-    version: &str,
-) -> Option<()> {
-    let request = Request::new(path)
-        .watch(&parameters.disable_bookmarks(), version)
-        .ok()?;
-    let events = client.request_events::<Value>(request).await.ok()?;
-    let event = pin!(events).next().await?.ok()?;
-    (!matches!(event, WatchEvent::Error(_))).then_some(())
+    selection: &ListParams,
+) -> Result<ObjectList<T>> {
+    let request = Request::new(T::RESOURCE.path()).list(selection)?;
+    let response = send(client, request).await;
+    response
+        .and_then(|json| ObjectList::decode(&json))
+        .with_context(|| format!("cannot list the {}", T::RESOURCE.plural))
 }
 
 pub(crate) async fn send(client: &Client, request: hyper::Request<Vec<u8>>) -> Result<Value> {
@@ -56,31 +107,4 @@ pub(crate) fn allowing(status: u16, result: Result<()>) -> Result<()> {
         }
         result => result,
     }
-}
-
-/// An Event about the object that `reference` identifies. Repeats have the same name.
-pub(crate) fn warning(
-    reference: &Value,
-    source: &str,
-    reason: &str,
-    message: &str,
-    now: &str,
-) -> Value {
-    let name = crate::sha256::of(format!("{} {message}", reference["uid"]));
-    json!({
-        "apiVersion": "v1",
-        "kind": "Event",
-        "metadata": {"namespace": reference["namespace"], "name": format!("gatehouse.{}", &name[..32])},
-        "involvedObject": reference,
-        "type": "Warning",
-        "reason": reason,
-        "message": message,
-        "source": {"component": source},
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-    })
-}
-
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

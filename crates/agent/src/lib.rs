@@ -18,6 +18,7 @@ mod kube_api;
 pub mod layout;
 pub mod tunnel;
 
+mod controller;
 pub mod facts;
 pub mod identity;
 

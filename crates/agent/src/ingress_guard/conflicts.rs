@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
+use super::objects::{Ingress, IngressPath, IngressRule};
 use super::placeholders::is_placeholder;
-use super::verdicts::{Verdicts, created, has_address};
-use crate::kube_api::text;
+use super::verdicts::Verdicts;
+use crate::kube_api::ObjectMeta;
 
 /// The class of Ingress objects that the controllers serve.
 pub const CLASS: &str = "nginx";
@@ -35,20 +34,23 @@ pub fn is_active(name: &str, value: &str) -> bool {
 /// One host of an Ingress.
 struct Claim<'a> {
     index: usize,
-    ingress: &'a Value,
-    rule: &'a Value,
+    ingress: &'a Ingress,
+    rule: &'a IngressRule,
 }
 
 /// The Ingresses whose annotation is wrong, each with the reason to close it, or `None` to open it.
 pub(super) fn changes<'a>(
-    ingresses: &'a [Value],
+    ingresses: &'a [Ingress],
     verdicts: &Verdicts<'_>,
-) -> Vec<(&'a Value, Option<String>)> {
+) -> Vec<(&'a Ingress, Option<String>)> {
     // An Ingress reaches only its own namespace's Services, so one in another namespace exposes nothing.
     let mut hosts: BTreeMap<[&str; 2], Vec<Claim<'_>>> = BTreeMap::new();
     for (index, ingress) in ingresses.iter().enumerate().filter(|it| is_ours(it.1)) {
-        for rule in items(&ingress["spec"]["rules"]) {
-            let key = [text(&ingress["metadata"]["namespace"]), text(&rule["host"])];
+        for rule in &ingress.spec.rules {
+            let key = [
+                ingress.metadata.namespace.as_str(),
+                rule.host.as_deref().unwrap_or_default(),
+            ];
             hosts.entry(key).or_default().push(Claim {
                 index,
                 ingress,
@@ -60,10 +62,10 @@ pub(super) fn changes<'a>(
     for (&[_, host], claims) in &hosts {
         for protected in claims
             .iter()
-            .filter(|it| protections(it.ingress).next().is_some())
+            .filter(|claim| is_protected(&claim.ingress.metadata))
         {
             for exposing in claims.iter().filter(|it| it.bypasses(protected)) {
-                let other = text(&protected.ingress["metadata"]["name"]);
+                let other = &protected.ingress.metadata.name;
                 reasons[exposing.index].get_or_insert_with(|| format!(
                     "it would serve the host \"{host}\" without the password or allow list of the Ingress {other}: delete one of them, and use {MERGEABLE}"
                 ));
@@ -72,7 +74,7 @@ pub(super) fn changes<'a>(
                 continue;
             }
             for exposing in claims.iter().filter(|it| it.takes_over(protected)) {
-                let other = text(&protected.ingress["metadata"]["name"]);
+                let other = &protected.ingress.metadata.name;
                 reasons[exposing.index].get_or_insert_with(|| format!(
                     "it would serve the paths of the rejected Ingress {other} without its password or allow list: correct or delete {other}"
                 ));
@@ -80,7 +82,7 @@ pub(super) fn changes<'a>(
         }
         if claims
             .iter()
-            .any(|it| protections(it.ingress).next().is_some())
+            .any(|claim| is_protected(&claim.ingress.metadata))
         {
             for claim in claims {
                 if let Some(reason) = invalid_file(claim.ingress, claims, verdicts) {
@@ -89,28 +91,29 @@ pub(super) fn changes<'a>(
             }
         }
     }
-    let is_wrong = |(ingress, reason): &(&Value, Option<String>)| {
+    let is_wrong = |(ingress, reason): &(&Ingress, Option<String>)| {
         !is_placeholder(ingress)
-            && annotation(ingress, CLOSED) != reason.as_deref().unwrap_or_default()
+            && ingress.metadata.annotation(CLOSED) != reason.as_deref().unwrap_or_default()
     };
     ingresses.iter().zip(reasons).filter(is_wrong).collect()
 }
 
 /// NGINX keeps the previous version of a file that it rejects, which may lack the protection, or has none. The file of a closed
 /// Ingress has only its hosts, so it is accepted. The revision keeps it closed until one of the host's Ingresses changes.
-fn invalid_file(ingress: &Value, claims: &[Claim<'_>], verdicts: &Verdicts<'_>) -> Option<String> {
-    let closed = annotation(ingress, CLOSED);
+fn invalid_file(
+    ingress: &Ingress,
+    claims: &[Claim<'_>],
+    verdicts: &Verdicts<'_>,
+) -> Option<String> {
+    let closed = ingress.metadata.annotation(CLOSED);
     if closed.is_empty() && !verdicts.has_invalid_file(ingress) {
         return None;
     }
     let mut source = String::new();
     for Claim { ingress, .. } in claims {
-        let mut annotations = ingress["metadata"]["annotations"]
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
+        let mut annotations = ingress.metadata.annotations.clone();
         annotations.remove(CLOSED);
-        source += &serde_json::json!([ingress["spec"], annotations]).to_string();
+        source += &serde_json::json!([ingress.complete_spec, annotations]).to_string();
     }
     let revision = &crate::sha256::of(source)[..8];
     let reason = format!(
@@ -123,83 +126,84 @@ impl Claim<'_> {
     fn bypasses(&self, protected: &Self) -> bool {
         // The controller breaks a tie by UID, so either may win.
         self.competes_with(protected)
-            && created(self.ingress) <= created(protected.ingress)
+            && self.ingress.created() <= protected.ingress.created()
             && self.lacks_protection_of(protected)
     }
 
     /// Whether it passes the requests for a rejected Ingress to the same Service. A master stands for any path of its minions.
     fn takes_over(&self, rejected: &Self) -> bool {
-        let has_regex = [self, rejected]
-            .iter()
-            .any(|it| !annotation(it.ingress, "nginx.org/path-regex").is_empty());
-        let covers = |own: &Value, other: &Value| {
-            own["backend"]["service"]["name"] == other["backend"]["service"]["name"]
-                && (has_regex || text(&other["path"]).starts_with(text(&own["path"])))
+        let has_regex = [self, rejected].iter().any(|it| {
+            !it.ingress
+                .metadata
+                .annotation("nginx.org/path-regex")
+                .is_empty()
+        });
+        let covers = |own: &IngressPath, other: &IngressPath| {
+            own.backend.service == other.backend.service
+                && (has_regex || other.path.starts_with(&own.path))
         };
         let overlaps = |own| {
             rejected.entries().next().is_none()
                 || rejected.entries().any(|other| covers(own, other))
         };
-        has_address(self.ingress)
+        self.ingress.has_address()
             && self.lacks_protection_of(rejected)
             && self.entries().any(overlaps)
     }
 
     fn lacks_protection_of(&self, other: &Self) -> bool {
-        protections(other.ingress).any(|(name, value)| annotation(self.ingress, name) != value)
+        protections(&other.ingress.metadata)
+            .any(|(name, value)| self.ingress.metadata.annotation(name) != value)
     }
 
     fn competes_with(&self, other: &Self) -> bool {
-        match [self, other].map(|it| annotation(it.ingress, MERGEABLE)) {
+        match [self, other].map(|it| it.ingress.metadata.annotation(MERGEABLE)) {
             ["master", "minion"] | ["minion", "master"] => false,
             ["minion", "minion"] => self.paths().any(|path| other.paths().any(|it| it == path)),
             _ => true,
         }
     }
 
-    fn paths(&self) -> impl Iterator<Item = &Value> {
-        self.entries().map(|it| &it["path"])
+    fn paths(&self) -> impl Iterator<Item = &str> {
+        self.entries().map(|entry| entry.path.as_str())
     }
 
-    fn entries(&self) -> impl Iterator<Item = &Value> {
-        items(&self.rule["http"]["paths"])
+    fn entries(&self) -> impl Iterator<Item = &IngressPath> {
+        self.rule.http.paths.iter()
     }
 }
 
-pub(super) fn protections(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
+/// Whether the Ingress with this metadata has a password, an allow list or a deny list.
+pub(super) fn is_protected(metadata: &ObjectMeta) -> bool {
+    protections(metadata).next().is_some()
+}
+
+fn protections(metadata: &ObjectMeta) -> impl Iterator<Item = (&str, &str)> {
     let values = PROTECTIONS
         .into_iter()
-        .map(|name| (name, annotation(ingress, name)));
+        .map(|name| (name, metadata.annotation(name)));
     values.filter(|&(name, value)| is_active(name, value))
 }
 
-pub(super) fn is_ours(ingress: &Value) -> bool {
-    match annotation(ingress, "kubernetes.io/ingress.class") {
-        "" => ingress["spec"]["ingressClassName"] == CLASS,
+pub(super) fn is_ours(ingress: &Ingress) -> bool {
+    match ingress.metadata.annotation("kubernetes.io/ingress.class") {
+        "" => ingress.spec.ingress_class_name == CLASS,
         class => class == CLASS,
     }
 }
 
-fn annotation<'a>(ingress: &'a Value, name: &str) -> &'a str {
-    text(&ingress["metadata"]["annotations"][name])
-}
-
-pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::kube_api::scripted::decoded;
 
     const ALLOW: &str = PROTECTIONS[0];
 
     pub(crate) fn ingress(name: &str, created: &str, path: &str, annotations: Value) -> Value {
-        let rule = json!({"host": "login.example", "http": {"paths": [{"path": path}]}});
-        let mut metadata =
-            json!({"namespace": "shop", "name": name, "uid": name, "creationTimestamp": created});
+        let rule = json!({"host": "login.example", "http": {"paths": [{"path": path, "backend": {"service": {"name": "shop"}}}]}});
+        let mut metadata = json!({"namespace": "shop", "name": name, "uid": name, "resourceVersion": "1", "creationTimestamp": created});
         metadata["annotations"] = annotations;
         json!({"metadata": metadata, "spec": {"ingressClassName": CLASS, "rules": [rule]}})
     }
@@ -219,14 +223,27 @@ pub(crate) mod tests {
     }
 
     fn changes<'a>(ingresses: &'a [Value], events: &[Value]) -> Vec<(&'a Value, Option<String>)> {
-        super::changes(ingresses, &Verdicts::new(events, "5"))
+        let typed = decoded(ingresses);
+        let json_of = |ingress: &Ingress| {
+            ingresses
+                .iter()
+                .find(|json| json["metadata"]["uid"] == ingress.metadata.uid)
+                .unwrap()
+        };
+        let changes = super::changes(&typed, &Verdicts::new(&decoded(events), "5"));
+        changes
+            .into_iter()
+            .map(|(ingress, reason)| (json_of(ingress), reason))
+            .collect()
     }
 
     fn closed(ingresses: &[Value]) -> Vec<&str> {
         let closing = changes(ingresses, &[])
             .into_iter()
             .filter(|it| it.1.is_some());
-        closing.map(|it| text(&it.0["metadata"]["name"])).collect()
+        closing
+            .map(|(json, _)| json["metadata"]["name"].as_str().unwrap())
+            .collect()
     }
 
     #[test]

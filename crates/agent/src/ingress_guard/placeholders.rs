@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::conflicts::{CLASS, CLOSED, is_ours, items, protections};
-use super::verdicts::{Verdicts, created, has_address};
-use crate::kube_api::text;
+use super::conflicts::{CLASS, CLOSED, is_ours, is_protected};
+use super::objects::Ingress;
+use super::verdicts::Verdicts;
 
 /// The controller's own namespace. Hosts are claimed across namespaces, but admission compares Ingresses only within one, so
 /// a placeholder keeps nobody from correcting theirs.
@@ -17,36 +17,45 @@ pub const PLACEHOLDER: &str = "gatehouse/placeholder";
 
 /// The placeholders to create, and the names of those to delete.
 pub(super) fn changes<'a>(
-    ingresses: &'a [Value],
+    ingresses: &'a [Ingress],
     verdicts: &Verdicts<'_>,
 ) -> (Vec<Value>, Vec<&'a str>) {
     let (existing, others): (Vec<_>, Vec<_>) = ingresses.iter().partition(|it| is_placeholder(it));
-    let mut hosts: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    let mut hosts: BTreeMap<&str, Vec<&Ingress>> = BTreeMap::new();
     for ingress in others.into_iter().filter(|it| is_ours(it)) {
-        for host in items(&ingress["spec"]["rules"]).filter_map(|it| it["host"].as_str()) {
+        for host in ingress
+            .spec
+            .rules
+            .iter()
+            .filter_map(|rule| rule.host.as_deref())
+        {
             hosts.entry(host).or_default().push(ingress);
         }
     }
-    let mut obsolete = BTreeMap::from_iter(existing.into_iter().map(|it| (name(it), it)));
+    let mut obsolete = BTreeMap::from_iter(
+        existing
+            .into_iter()
+            .map(|ingress| (ingress.metadata.name.as_str(), ingress)),
+    );
     let mut missing = Vec::new();
     for (host, claims) in hosts {
         let is_exposed =
-            |it: &&&Value| protections(it).next().is_some() && verdicts.is_rejected(it);
+            |ingress: &&&Ingress| is_protected(&ingress.metadata) && verdicts.is_rejected(ingress);
         let Some(rejected) = claims.iter().find(is_exposed) else {
             continue;
         };
-        if claims.iter().any(|it| has_address(it)) {
+        if claims.iter().any(|ingress| ingress.has_address()) {
             continue;
         }
         // The oldest Ingress gets the host, so the placeholder must be the youngest. One that ties is deleted, and made again.
         let youngest = claims
             .iter()
-            .map(|it| created(it))
+            .map(|ingress| ingress.created())
             .max()
             .unwrap_or_default();
-        let wanted = placeholder(host, rejected, youngest);
-        match obsolete.get(name(&wanted)) {
-            Some(it) if created(it) > youngest => drop(obsolete.remove(name(&wanted))),
+        let (name, wanted) = placeholder(host, rejected, youngest);
+        match obsolete.get(name.as_str()) {
+            Some(existing) if existing.created() > youngest => drop(obsolete.remove(name.as_str())),
             Some(_) => {}
             None => missing.push(wanted),
         }
@@ -54,33 +63,27 @@ pub(super) fn changes<'a>(
     (missing, obsolete.into_keys().collect())
 }
 
-pub(super) fn is_placeholder(ingress: &Value) -> bool {
-    let metadata = &ingress["metadata"];
-    metadata["namespace"] == NAMESPACE && metadata["labels"][PLACEHOLDER].is_string()
+pub(super) fn is_placeholder(ingress: &Ingress) -> bool {
+    ingress.metadata.namespace == NAMESPACE && ingress.metadata.labels.contains_key(PLACEHOLDER)
 }
 
-fn placeholder(host: &str, rejected: &Value, youngest: &str) -> Value {
-    let owner = format!(
-        "{}/{}",
-        text(&rejected["metadata"]["namespace"]),
-        name(rejected)
-    );
+/// Returns the name and the manifest of the placeholder for a host.
+fn placeholder(host: &str, rejected: &Ingress, youngest: &str) -> (String, Value) {
+    let owner = format!("{}/{}", rejected.metadata.namespace, rejected.metadata.name);
     let hash = crate::sha256::of(format!("{host} {owner} {youngest}"));
+    let name = format!("closed-{}", &hash[..16]);
     let reason = format!(
         "it holds the host \"{host}\" until the rejected Ingress {owner} is corrected or deleted"
     );
     let backend = json!({"service": {"name": "closed", "port": {"number": 80}}});
     let rule = json!({"host": host, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}});
-    json!({
+    let manifest = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "Ingress",
-        "metadata": {"namespace": NAMESPACE, "name": format!("closed-{}", &hash[..16]), "labels": {PLACEHOLDER: ""}, "annotations": {CLOSED: reason}},
+        "metadata": {"namespace": NAMESPACE, "name": name, "labels": {PLACEHOLDER: ""}, "annotations": {CLOSED: reason}},
         "spec": {"ingressClassName": CLASS, "rules": [rule]},
-    })
-}
-
-fn name(ingress: &Value) -> &str {
-    text(&ingress["metadata"]["name"])
+    });
+    (name, manifest)
 }
 
 #[cfg(test)]
@@ -88,13 +91,15 @@ mod tests {
     use super::super::conflicts::PROTECTIONS;
     use super::super::conflicts::tests::{event, ingress, served};
     use super::*;
+    use crate::kube_api::scripted::decoded;
 
     fn admin(created: &str) -> Value {
         ingress("admin", created, "/", json!({PROTECTIONS[0]: "a"}))
     }
 
     fn counts(ingresses: &[Value], events: &[Value]) -> (usize, usize) {
-        let (missing, obsolete) = changes(ingresses, &Verdicts::new(events, "5"));
+        let ingresses = decoded(ingresses);
+        let (missing, obsolete) = changes(&ingresses, &Verdicts::new(&decoded(events), "5"));
         (missing.len(), obsolete.len())
     }
 
@@ -126,7 +131,9 @@ mod tests {
     #[test]
     fn a_placeholder_never_keeps_a_host_from_its_ingress() {
         let held = |created: &str| {
-            let mut held = changes(&[admin("2")], &Verdicts::new(&[], "5")).0.remove(0);
+            let mut held = changes(&decoded(&[admin("2")]), &Verdicts::new(&[], "5"))
+                .0
+                .remove(0);
             held["metadata"]["creationTimestamp"] = created.into();
             served(held)
         };

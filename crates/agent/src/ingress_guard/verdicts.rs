@@ -2,27 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
-use crate::kube_api::text;
+use super::objects::Ingress;
+use crate::kube_api::{Event, EventType, ObjectMeta};
 
 /// Selects the events that [`Verdicts`] reads.
 pub(super) const EVENTS: &str = "involvedObject.kind=Ingress,source=nginx-ingress-controller";
 
 pub(super) struct Verdicts<'a> {
     /// By the UID of the Ingress.
-    latest: BTreeMap<&'a str, &'a Value>,
+    latest: BTreeMap<&'a str, &'a Event>,
     old: &'a str,
 }
 
 impl<'a> Verdicts<'a> {
     /// Events expire and are rate-limited, so an Ingress that was created before `old` needs none to count as rejected.
-    pub(super) fn new(events: &'a [Value], old: &'a str) -> Self {
+    pub(super) fn new(events: &'a [Event], old: &'a str) -> Self {
         let mut events = Vec::from_iter(events);
-        events.sort_by_key(|it| text(&it["metadata"]["resourceVersion"]).parse::<u64>().ok());
+        events.sort_by_key(|event| event.metadata.resource_version.parse::<u64>().ok());
         let by_uid = events
             .into_iter()
-            .map(|it| (text(&it["involvedObject"]["uid"]), it));
+            .map(|event| (event.involved_object.uid.as_str(), event));
         Self {
             latest: by_uid.collect(),
             old,
@@ -30,33 +29,27 @@ impl<'a> Verdicts<'a> {
     }
 
     /// Whether the controller gives the Ingress no host.
-    pub(super) fn is_rejected(&self, ingress: &Value) -> bool {
-        let is_refused = self.event(ingress).is_some_and(|it| {
-            it["type"] == "Warning" && it["reason"] != "AddedOrUpdatedWithWarning"
+    pub(super) fn is_rejected(&self, ingress: &Ingress) -> bool {
+        let is_refused = self.event(ingress).is_some_and(|event| {
+            event.event_type == EventType::Warning && event.reason != "AddedOrUpdatedWithWarning"
         });
-        !has_address(ingress) && (is_refused || created(ingress) < self.old)
+        !ingress.has_address() && (is_refused || ingress.created() < self.old)
     }
 
     /// Whether NGINX rejects the file that the controller wrote for the Ingress and its minions. Other Ingresses of the same
     /// Service get the same event, and only the file's name in the message tells them apart.
-    pub(super) fn has_invalid_file(&self, ingress: &Value) -> bool {
-        let [namespace, name] = ["namespace", "name"].map(|it| text(&ingress["metadata"][it]));
-        self.event(ingress).is_some_and(|it| {
-            text(&it["message"]).contains(&format!("validating Ingress config {namespace}-{name}:"))
+    pub(super) fn has_invalid_file(&self, ingress: &Ingress) -> bool {
+        let ObjectMeta {
+            namespace, name, ..
+        } = &ingress.metadata;
+        self.event(ingress).is_some_and(|event| {
+            event
+                .message
+                .contains(&format!("validating Ingress config {namespace}-{name}:"))
         })
     }
 
-    fn event(&self, ingress: &Value) -> Option<&Value> {
-        self.latest.get(text(&ingress["metadata"]["uid"])).copied()
+    fn event(&self, ingress: &Ingress) -> Option<&Event> {
+        self.latest.get(ingress.metadata.uid.as_str()).copied()
     }
-}
-
-/// The controller removes the address of an Ingress that it rejects.
-pub(super) fn has_address(ingress: &Value) -> bool {
-    !ingress["status"]["loadBalancer"]["ingress"][0].is_null()
-}
-
-/// In RFC 3339, so that it sorts as text.
-pub(super) fn created(ingress: &Value) -> &str {
-    text(&ingress["metadata"]["creationTimestamp"])
 }

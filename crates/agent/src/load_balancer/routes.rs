@@ -12,9 +12,11 @@ use registry_client::ports::{PortLease, Ports};
 use registry_client::types::{Check, Protocol, Route, RouteSpec, Tls, Trust, Zone};
 use registry_client::{Client, ClientError, Credentials, Precondition, Proof, first_answer};
 
-use super::services::{self, Published, Service, Wish};
+use super::objects::ServiceObject;
+use super::services::{self, Published, Service, Wish, WorkerAddresses};
 use super::{Settings, TOKEN};
 use crate::component::{Authority, Shared};
+use crate::kube_api::ObjectList;
 use crate::layout;
 use crate::tcp_relay::{DOMAIN, Destination};
 
@@ -41,11 +43,12 @@ impl Edge {
         }
     }
 
-    /// Leases ports, and makes the routes match the Services. `nodes` are the addresses to route through.
+    /// Leases ports, and makes the routes match the Services. `objects` is the list from which they were read.
     pub(super) async fn publish(
         &mut self,
         services: &[Service<'_>],
-        nodes: &BTreeSet<IpAddr>,
+        objects: &ObjectList<ServiceObject>,
+        workers: &WorkerAddresses,
     ) -> Result<Vec<Published>> {
         if services.is_empty() && self.is_empty {
             return Ok(Vec::new());
@@ -58,7 +61,8 @@ impl Edge {
         let ca = fs::read_to_string(layout::shared(Shared::AuthorityCertificate(
             Authority::Cluster,
         )))?;
-        let (ports, refusals) = registries.lease(services).await?;
+        let reserved = registries.reserved_hosts(objects).await?;
+        let (ports, refusals) = registries.lease(services, &reserved).await?;
         let zones = registries.ask(async |it| it.zones(tenant).await).await?;
         // A registry that has lost its store refuses every lease, and the Services must not forget their ports over that.
         ensure!(
@@ -70,13 +74,13 @@ impl Edge {
         let mut obsolete = BTreeMap::from_iter(
             routes
                 .iter()
-                .filter(|it| server_name(it).is_some())
+                .filter(|route| server_name(route).is_some() && !reserved.contains(&route.host))
                 .map(|it| (it.host.clone(), it)),
         );
         let (mut all, mut taken) = (Vec::new(), BTreeSet::new());
         for (service, assigned) in services
             .iter()
-            .zip(services::assign(services, &ports.ports))
+            .zip(services::assign(services, &assignable(&ports, &reserved)))
         {
             let mut published = Published {
                 assigned,
@@ -96,7 +100,15 @@ impl Edge {
                 } else {
                     &host
                 };
-                let spec = route(wish, *own, endpoints(&zones, zone, nodes), &ca);
+                let mut relays = endpoints(&zones, zone, &workers.known);
+                if relays.is_empty()
+                    && !workers.is_complete
+                    && let Some(current) = obsolete.get(&host)
+                {
+                    // A worker whose address is unknown has not left, so the route keeps its endpoints.
+                    relays = endpoints(&zones, zone, &endpoint_addresses(current));
+                }
+                let spec = route(wish, *own, relays, &ca);
                 let outcome = if !taken.insert(host.clone()) {
                     Err(format!("an older Service has {host}"))
                 } else if spec.endpoints.is_empty() {
@@ -133,7 +145,8 @@ impl Edge {
                 .attempt(async |it| it.delete_route(host, None, &Precondition::None).await)
                 .await?;
         }
-        (self.ca, self.is_empty) = (ca, services.is_empty());
+        self.ca = ca;
+        self.is_empty = services.is_empty() && reserved.is_empty();
         Ok(all)
     }
 }
@@ -154,10 +167,28 @@ impl<'a> Registries<'a> {
         })
     }
 
+    /// Looks up the routes that may belong to unreadable Services. It sends no request if all Services are readable.
+    async fn reserved_hosts(
+        &self,
+        objects: &ObjectList<ServiceObject>,
+    ) -> Result<BTreeSet<String>> {
+        if objects.unreadable.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let tenant = Some(&*self.settings.tenant);
+        let routes = self.ask(async |client| client.routes(tenant).await).await?;
+        let hosts = routes
+            .into_iter()
+            .filter(|route| server_name(route).is_some())
+            .map(|route| route.host);
+        Ok(services::reserved_hosts(objects, hosts.collect()))
+    }
+
     /// Leases the ports that Services have recorded, and then as many as they need. The refusals are by port; `None` is for any.
     async fn lease(
         &self,
         services: &[Service<'_>],
+        reserved: &BTreeSet<String>,
     ) -> Result<(Ports, BTreeMap<Option<u16>, String>)> {
         let Settings { tenant, zone, .. } = self.settings;
         let mut ports = self.ask(async |it| it.ports(tenant).await).await?;
@@ -169,7 +200,7 @@ impl<'a> Registries<'a> {
             .map(Some)
             .chain(wanted.iter().map(|_| None))
         {
-            let is_met = port.map_or(ports.ports.len() >= wanted.len(), |it| {
+            let is_met = port.map_or(assignable(&ports, reserved).len() >= wanted.len(), |it| {
                 ports.ports.contains(&it)
             });
             if is_met || refusals.contains_key(&port) {
@@ -269,6 +300,19 @@ fn listeners(
         (None, _) => {}
     }
     listeners
+}
+
+/// Returns the leased ports that are not reserved for unreadable Services.
+fn assignable(ports: &Ports, reserved: &BTreeSet<String>) -> Vec<u16> {
+    let leased = ports.ports.iter().copied();
+    leased
+        .filter(|port| !reserved.contains(&HostMatch::of_port(*port).to_string()))
+        .collect()
+}
+
+fn endpoint_addresses(route: &Route) -> BTreeSet<IpAddr> {
+    let endpoints = route.sources.iter().flat_map(|source| &source.endpoints);
+    endpoints.map(SocketAddr::ip).collect()
 }
 
 /// A worker reports its own addresses, so only those in the zone count.

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use config::net::IpRange;
 use config::route::HostMatch;
-use serde_json::Value;
 
-use crate::kube_api::text;
+use super::objects::{ServiceObject, ServiceType};
+use crate::kube_api::{Node, ObjectList};
 
 /// The annotation with a Service's ports and their public ones: `5432=20001,9187=20002`.
 pub(super) const PUBLIC_PORTS: &str = "gatehouse/public-ports";
@@ -23,7 +23,7 @@ pub(super) type Assignment = BTreeMap<u16, u16>;
 
 /// A Service of type LoadBalancer.
 pub(super) struct Service<'a> {
-    pub object: &'a Value,
+    pub object: &'a ServiceObject,
     /// From [`PUBLIC_PORTS`].
     pub recorded: Assignment,
     /// The error is for its events. Nothing of an invalid Service is published.
@@ -55,9 +55,9 @@ pub(super) struct Published {
 }
 
 /// The Services to publish, oldest first. `zone` has the names that they may use.
-pub(super) fn read<'a>(objects: &'a [Value], zone: &str) -> Vec<Service<'a>> {
+pub(super) fn read<'a>(objects: &'a [ServiceObject], zone: &str) -> Vec<Service<'a>> {
     let mut objects = Vec::from_iter(objects.iter().filter(|it| is_ours(it)));
-    objects.sort_by_key(|it| text(&it["metadata"]["creationTimestamp"]));
+    objects.sort_by_key(|object| &object.metadata.creation_timestamp);
     let service = |object| {
         let recorded = recorded(object);
         Service {
@@ -69,20 +69,16 @@ pub(super) fn read<'a>(objects: &'a [Value], zone: &str) -> Vec<Service<'a>> {
     objects.into_iter().map(service).collect()
 }
 
-pub(super) fn is_ours(service: &Value) -> bool {
-    let spec = &service["spec"];
-    spec["type"] == "LoadBalancer"
-        && spec["loadBalancerClass"].is_null()
-        && service["metadata"]["deletionTimestamp"].is_null()
+pub(super) fn is_ours(service: &ServiceObject) -> bool {
+    let spec = &service.spec;
+    spec.service_type == ServiceType::LoadBalancer
+        && spec.load_balancer_class.is_none()
+        && service.metadata.deletion_timestamp.is_none()
 }
 
 /// The Service's finalizers with or without [`FINALIZER`]; `None` if they are already so.
-pub(super) fn finalizers(service: &Value, is_routed: bool) -> Option<Vec<&str>> {
-    let all = service["metadata"]["finalizers"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(text);
+pub(super) fn finalizers(service: &ServiceObject, is_routed: bool) -> Option<Vec<&str>> {
+    let all = service.metadata.finalizers.iter().map(String::as_str);
     let (own, mut others): (Vec<_>, Vec<_>) = all.partition(|it| *it == FINALIZER);
     others.extend(is_routed.then_some(FINALIZER));
     (own.is_empty() == is_routed).then_some(others)
@@ -104,12 +100,12 @@ fn source_range(text: &str) -> Result<IpRange, String> {
         })
 }
 
-fn recorded(service: &Value) -> Result<Assignment, String> {
+fn recorded(service: &ServiceObject) -> Result<Assignment, String> {
     let pair = |text: &str| {
         let (own, public) = text.split_once('=')?;
         Some((own.trim().parse().ok()?, public.trim().parse().ok()?))
     };
-    let pairs = list(annotation_of(service, PUBLIC_PORTS)).map(pair);
+    let pairs = list(service.metadata.annotation(PUBLIC_PORTS)).map(pair);
     pairs.collect::<Option<_>>().ok_or_else(|| {
         format!(
             "The annotation {PUBLIC_PORTS} is invalid: write it like \"5432=20001\", or remove it"
@@ -117,50 +113,46 @@ fn recorded(service: &Value) -> Result<Assignment, String> {
     })
 }
 
-fn wish(service: &Value, zone: &str) -> Result<Wish, String> {
-    let spec = &service["spec"];
+fn wish(service: &ServiceObject, zone: &str) -> Result<Wish, String> {
+    let spec = &service.spec;
     let (mut ports, mut node_ports, mut ignored) = (Vec::new(), BTreeMap::new(), Vec::new());
-    for port in spec["ports"].as_array().into_iter().flatten() {
-        let [own, node_port] =
-            ["port", "nodePort"].map(|it| port[it].as_u64().and_then(|it| u16::try_from(it).ok()));
-        let protocol = text(&port["protocol"]);
+    for port in &spec.ports {
+        let own = port.port;
+        let protocol = &port.protocol;
         if protocol != "TCP" {
             ignored.push(format!(
-                "Port {}/{protocol} is not published, because the routers relay only TCP",
-                port["port"]
+                "Port {own}/{protocol} is not published, because the routers relay only TCP"
             ));
             continue;
         }
-        let (own, node_port) = own
-            .zip(node_port)
+        let node_port = port
+            .node_port
             .ok_or("The Service needs node ports: remove allocateLoadBalancerNodePorts")?;
         ports.push(own);
         node_ports.insert(own, node_port);
     }
-    if !spec["loadBalancerIP"].is_null() {
+    if spec.load_balancer_ip.is_some() {
         ignored.push(
             "loadBalancerIP is ignored, because all tenants share the routers' addresses"
                 .to_owned(),
         );
     }
-    if spec["externalTrafficPolicy"] == "Local" {
+    if spec.external_traffic_policy == "Local" {
         ignored.push(format!("externalTrafficPolicy: Local does not keep the client's address: set the annotation {PROXY_PROTOCOL}"));
     }
     let mut ranges = Vec::from_iter(
-        spec["loadBalancerSourceRanges"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|it| text(it).trim()),
+        spec.load_balancer_source_ranges
+            .iter()
+            .map(|range| range.trim()),
     );
     if ranges.is_empty() {
-        ranges.extend(list(annotation_of(service, SOURCE_RANGES)));
+        ranges.extend(list(service.metadata.annotation(SOURCE_RANGES)));
     }
     let allow = ranges
         .into_iter()
         .map(source_range)
         .collect::<Result<BTreeSet<_>, _>>()?;
-    let proxy_protocol = match annotation_of(service, PROXY_PROTOCOL) {
+    let proxy_protocol = match service.metadata.annotation(PROXY_PROTOCOL) {
         "true" => true,
         "" | "false" => false,
         _ => {
@@ -169,7 +161,7 @@ fn wish(service: &Value, zone: &str) -> Result<Wish, String> {
             ));
         }
     };
-    let host = annotation_of(service, POSTGRES_HOST);
+    let host = service.metadata.annotation(POSTGRES_HOST);
     let postgres = if host.is_empty() || ports.is_empty() {
         None
     } else {
@@ -249,14 +241,11 @@ pub(super) fn assign(services: &[Service<'_>], leased: &[u16]) -> Vec<Assignment
 }
 
 /// The public ports in a Service's status.
-fn served_ports(service: &Value) -> Vec<u16> {
-    let entries = service["status"]["loadBalancer"]["ingress"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let ports = entries.filter_map(|it| it["ports"].as_array()).flatten();
-    ports
-        .filter_map(|it| it["port"].as_u64()?.try_into().ok())
+fn served_ports(service: &ServiceObject) -> Vec<u16> {
+    let entries = service.status.load_balancer.ingress.iter();
+    entries
+        .flat_map(|entry| &entry.ports)
+        .filter_map(|status| status.port.try_into().ok())
         .collect()
 }
 
@@ -270,21 +259,60 @@ pub(super) fn annotation(assignment: &Assignment) -> Option<String> {
     (!pairs.is_empty()).then(|| pairs.join(","))
 }
 
-/// The workers to route through. A cordoned one may be about to leave, and its address with it.
-pub(super) fn node_addresses(nodes: &[Value]) -> BTreeSet<IpAddr> {
-    let is_open = |it: &&Value| it["spec"]["unschedulable"] != true;
-    let has_open = nodes.iter().any(|it| is_open(&it));
-    let chosen = nodes.iter().filter(|it| !has_open || is_open(it));
-    let addresses = chosen
-        .filter_map(|it| it["status"]["addresses"].as_array())
-        .flatten();
-    addresses
-        .filter_map(|it| text(&it["address"]).parse().ok())
-        .collect()
+/// Returns those of the routes' hosts that may belong to an unreadable Service, because no readable one accounts for them.
+/// Their routes must stay, and no other Service may get their ports.
+pub(super) fn reserved_hosts(
+    objects: &ObjectList<ServiceObject>,
+    mut hosts: BTreeSet<String>,
+) -> BTreeSet<String> {
+    if objects.unreadable.is_empty() {
+        return BTreeSet::new();
+    }
+    for service in &objects.items {
+        let recorded = recorded(service).unwrap_or_default();
+        for port in recorded.into_values().chain(served_ports(service)) {
+            hosts.remove(&HostMatch::of_port(port).to_string());
+        }
+        for entry in &service.status.load_balancer.ingress {
+            hosts.remove(&entry.hostname);
+        }
+        hosts.remove(
+            &service
+                .metadata
+                .annotation(POSTGRES_HOST)
+                .to_ascii_lowercase(),
+        );
+    }
+    hosts
 }
 
-fn annotation_of<'a>(service: &'a Value, name: &str) -> &'a str {
-    text(&service["metadata"]["annotations"][name])
+/// The addresses of the workers to route through.
+pub(super) struct WorkerAddresses {
+    pub known: BTreeSet<IpAddr>,
+    /// This is false if a Node is unreadable or reports no IP address.
+    pub is_complete: bool,
+}
+
+impl WorkerAddresses {
+    /// A cordoned worker may be about to leave with its address, so it is used only if all workers are cordoned.
+    pub(super) fn of(nodes: &ObjectList<Node>) -> Self {
+        let mut workers = Self {
+            known: BTreeSet::new(),
+            is_complete: nodes.unreadable.is_empty(),
+        };
+        let are_all_cordoned = nodes.items.iter().all(|node| node.spec.unschedulable);
+        for node in &nodes.items {
+            if are_all_cordoned || !node.spec.unschedulable {
+                let entries = node.status.addresses.iter();
+                let addresses = Vec::<IpAddr>::from_iter(
+                    entries.filter_map(|entry| entry.address.parse().ok()),
+                );
+                workers.is_complete &= !addresses.is_empty();
+                workers.known.extend(addresses);
+            }
+        }
+        workers
+    }
 }
 
 fn list(text: &str) -> impl Iterator<Item = &str> {
@@ -294,9 +322,10 @@ fn list(text: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::kube_api::scripted::decoded;
 
     const ZONE: &str = "*-apps-7.example.org";
 
@@ -314,10 +343,10 @@ mod tests {
             (POSTGRES_HOST, "db-apps-8.example.org"),
             (POSTGRES_HOST, ZONE),
         ] {
-            let objects = [
+            let objects = decoded(&[
                 service(&json!({})),
                 service(&json!({name: value, PUBLIC_PORTS: "5432=1"})),
-            ];
+            ]);
             let services = read(&objects, ZONE);
             assert!(services[1].wish.is_err(), "{value}");
             assert_eq!(
@@ -333,7 +362,7 @@ mod tests {
             json!({SOURCE_RANGES: "10.0.0.9/8, 192.0.2.1", POSTGRES_HOST: "DB-apps-7.example.org"});
         let mut other_class = service(&json!({}));
         other_class["spec"]["loadBalancerClass"] = "example.org/own".into();
-        let objects = [service(&annotations), other_class];
+        let objects = decoded(&[service(&annotations), other_class]);
         let [Service { wish: Ok(wish), .. }] = &read(&objects, ZONE)[..] else {
             panic!()
         };
@@ -358,7 +387,7 @@ mod tests {
             let leased = Vec::from_iter(leased);
             let with = |port: Option<u16>| service(&json!({PUBLIC_PORTS: port.map(|it| format!("5432={it}"))}));
             let mut objects = Vec::from_iter(wishes.iter().copied().map(with));
-            let first = assign(&read(&objects, ZONE), &leased);
+            let first = assign(&read(&decoded(&objects), ZONE), &leased);
             let given = BTreeSet::from_iter(first.iter().flat_map(|it| it.values()));
             prop_assert_eq!(given.len(), wishes.len().min(leased.len()));
             prop_assert_eq!(given.len(), first.iter().map(BTreeMap::len).sum::<usize>());
@@ -367,7 +396,7 @@ mod tests {
                 *object = with(if index == thief { Some(stolen) } else { port.filter(|_| index != replaced) });
                 object["status"] = json!({"loadBalancer": {"ingress": [{"ports": [{"port": port}]}]}});
             }
-            let second = assign(&read(&objects, ZONE), &leased);
+            let second = assign(&read(&decoded(&objects), ZONE), &leased);
             for index in (0..first.len()).filter(|it| *it != thief && !first[*it].is_empty()) {
                 prop_assert_eq!(&second[index], &first[index]);
             }

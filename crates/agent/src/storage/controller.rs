@@ -2,10 +2,10 @@
 
 mod api;
 mod fence;
+mod objects;
 mod tasks;
 mod upkeep;
 
-use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::thread;
 use std::time::Duration;
@@ -18,11 +18,8 @@ use self::api::{Api, Objects};
 use self::tasks::Task;
 use super::volume::{self, Image, MAX_PER_WORKER, SNAPSHOTS, USED, Volume, to_quantity};
 use super::{container, disk, server, system};
+use crate::controller::{self, Controller, Round};
 
-/// The time between rounds while no object changes.
-const IDLE: Duration = Duration::from_secs(15);
-/// The same after a new failure, or while a volume waits for its pods to stop.
-const RETRY: Duration = Duration::from_secs(2);
 /// mke2fs's default for a disk.
 const BYTES_PER_INODE: u32 = 16_384;
 
@@ -45,73 +42,66 @@ pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
             TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
         thread::spawn(move || server::serve(&listener));
     }
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(control(&args.node))
+    controller::run(async {
+        Ok(StorageController {
+            api: Api::connect(&args.node).await?,
+            node: &args.node,
+            fence: fence::Fence::default(),
+        })
+    })
 }
 
-async fn control(node: &str) -> Result<()> {
-    let api = Api::connect(node).await?;
-    let (mut fence, mut logged) = (fence::Fence::default(), BTreeSet::new());
-    loop {
-        let mut round = Round {
-            api: &api,
-            node,
-            errors: BTreeSet::new(),
+struct StorageController<'a> {
+    api: Api,
+    node: &'a str,
+    fence: fence::Fence,
+}
+
+impl Controller for StorageController<'_> {
+    const RESYNC: Duration = Duration::from_secs(15);
+
+    async fn reconcile(&mut self, round: &mut Round) -> Result<()> {
+        let objects = self.api.list(round).await;
+        let Some(objects) = round.note(objects) else {
+            round.poll_again();
+            return self.fence.check().await;
+        };
+        let mut runner = TaskRunner {
+            api: &self.api,
+            node: self.node,
+            round,
             withheld: Vec::new(),
         };
-        let objects = api.list().await;
-        match &objects {
-            Ok(objects) => {
-                let result = round.run(objects).await;
-                round.note(result.and_then(|()| fence.lift()));
-            }
-            Err(error) => {
-                round
-                    .errors
-                    .insert(format!("cannot list the volumes: {error:#}"));
-                round.note(fence.check().await);
-            }
-        }
-        for error in round.errors.difference(&logged) {
-            tracing::warn!(error, "will retry");
-        }
-        match objects {
-            Ok(objects) if round.errors.is_subset(&logged) && round.withheld.is_empty() => {
-                api.wait_for_change(&objects, IDLE).await
-            }
-            _ => tokio::time::sleep(RETRY).await,
-        }
-        logged = round.errors;
+        runner.run(&objects).await?;
+        self.fence.lift()
     }
 }
 
-/// One volume's failure does not hold up the others.
-struct Round<'a> {
+/// Performs the tasks of one round. One volume's failure does not hold up the others.
+struct TaskRunner<'a> {
     api: &'a Api,
     node: &'a str,
-    errors: BTreeSet<String>,
+    round: &'a mut Round,
     /// Volumes that take no new pod, so that they can grow or be repaired once the current one has stopped.
     withheld: Vec<String>,
 }
 
-impl Round<'_> {
+impl TaskRunner<'_> {
     async fn run(&mut self, objects: &Objects) -> Result<()> {
-        let mut volumes = objects.volumes.clone();
+        let mut volumes = objects.volumes.items.clone();
         for task in tasks::plan(self.node, objects, &disk::inventory()?) {
             let result = self.perform(&task).await;
             if let (Ok(()), Task::Provision(volume)) = (&result, &task) {
                 volumes.push(volume.clone());
             }
             if let (Err(error), Some((claim, reason))) = (&result, task.subject()) {
-                self.note(
+                self.round.note(
                     self.api
-                        .warn(claim, reason, &format!("{}: {error:#}", self.node))
+                        .warn(&claim, reason, &format!("{}: {error:#}", self.node))
                         .await,
                 );
             }
-            self.note(result);
+            self.round.note(result);
         }
         let inventory = disk::inventory()?;
         volumes.retain(|it| !self.withheld.iter().any(|name| name == it.name()));
@@ -126,8 +116,10 @@ impl Round<'_> {
         self.api.publish_room(objects, room).await
     }
 
-    fn note(&mut self, result: Result<()>) {
-        self.errors.extend(result.err().map(|it| format!("{it:#}")));
+    /// Keeps new pods away from a volume. No watch reports when its current pods have stopped, so the controller polls.
+    fn withhold(&mut self, volume: &Volume) {
+        self.withheld.push(volume.name().to_owned());
+        self.round.poll_again();
     }
 
     async fn perform(&mut self, task: &Task) -> Result<()> {
@@ -142,7 +134,7 @@ impl Round<'_> {
                 let annotations =
                     json!({USED: used.to_string(), SNAPSHOTS: has_snapshots.to_string()});
                 self.api
-                    .patch_volume(volume, &json!({"metadata": {"annotations": annotations}}))
+                    .patch_volume(volume, json!({"metadata": {"annotations": annotations}}))
                     .await
             }
             Task::Grow(volume, image, bytes) => self.grow(volume, image, *bytes).await,
@@ -183,9 +175,8 @@ impl Round<'_> {
             // The scheduler then chooses again.
             self.api
                 .patch_claim(
-                    claim(volume),
-                    None,
-                    &json!({"metadata": {"annotations": {tasks::SELECTED_NODE: null}}}),
+                    volume,
+                    json!({"metadata": {"annotations": {tasks::SELECTED_NODE: null}}}),
                 )
                 .await?;
             return mounted;
@@ -215,18 +206,18 @@ impl Round<'_> {
             );
             return disk::publish(image).map(drop);
         }
-        self.withheld.push(volume.name().to_owned());
+        self.withhold(volume);
         // First, or their replacements would mount it again.
         let label = (volume::node_label(volume.name()), Value::Null);
         self.api.label_node([label].into_iter().collect()).await?;
         let message = "the volume became read-only after an error: it is checked and mounted again once its pods have stopped. \
                        Pods with a controller are deleted; delete any other yourself";
         self.api
-            .warn(claim(volume), "VolumeReadOnly", message)
+            .warn(&volume.claim_reference(), "VolumeReadOnly", message)
             .await?;
         for pod in self
             .api
-            .pods()
+            .pods(self.round)
             .await?
             .iter()
             .filter(|it| tasks::is_replaceable_user(it, volume))
@@ -238,24 +229,24 @@ impl Round<'_> {
 
     async fn grow(&mut self, volume: &Volume, image: &Image, bytes: u64) -> Result<()> {
         if !disk::grow(image, bytes)? {
-            self.withheld.push(volume.name().to_owned());
+            self.withhold(volume);
             let message = "this worker cannot grow a mounted file system: delete the pod to finish the resize";
             return self
                 .api
-                .warn(claim(volume), "FileSystemResizeRequired", message)
+                .warn(
+                    &volume.claim_reference(),
+                    "FileSystemResizeRequired",
+                    message,
+                )
                 .await;
         }
         // The claim comes first: kubelet would try to resize a volume that is larger than its claim's status.
         let capacity = json!({"capacity": {"storage": to_quantity(bytes)}});
         self.api
-            .patch_claim(claim(volume), Some("status"), &json!({"status": capacity}))
+            .patch_claim_status(volume, json!({"status": capacity}))
             .await?;
         self.api
-            .patch_volume(volume, &json!({"spec": capacity}))
+            .patch_volume(volume, json!({"spec": capacity}))
             .await
     }
-}
-
-fn claim(volume: &Volume) -> &Value {
-    &volume.object["spec"]["claimRef"]
 }

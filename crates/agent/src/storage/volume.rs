@@ -6,6 +6,8 @@ use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::kube_api::{EventType, NewEvent, ObjectMeta, ObjectReference, from_json};
+
 /// The `provisioner` of a StorageClass.
 pub const PROVISIONER: &str = "storage.gatehouse";
 /// The directory with the images and their mount points.
@@ -175,7 +177,7 @@ impl Volume {
                 .as_str()
                 .filter(|it| is_name(it))?
                 .to_owned(),
-            capacity: bytes(&spec["capacity"]["storage"])?,
+            capacity: bytes(spec["capacity"]["storage"].as_str()?)?,
             object: object.clone(),
         })
     }
@@ -226,6 +228,11 @@ impl Volume {
     pub fn claim_field(&self, field: &str) -> &str {
         let value = self.object["spec"]["claimRef"][field].as_str();
         value.filter(|it| is_name(it)).unwrap_or_default()
+    }
+
+    /// Returns the reference to its claim, in which the names are empty if it has no claim.
+    pub(super) fn claim_reference(&self) -> ObjectReference {
+        claim_reference(&from_json(&self.object["spec"]["claimRef"]).unwrap_or_default())
     }
 
     /// Its claim as `NAMESPACE/NAME`, or its own name if it is not bound.
@@ -354,11 +361,26 @@ impl Inventory {
 /// An Event about a claim, which `claim` identifies by namespace, name and UID. Repeats have the same name.
 #[must_use]
 pub fn warning(claim: &Value, reason: &str, message: &str, now: &str) -> Value {
-    crate::kube_api::warning(&claim_reference(claim), PROVISIONER, reason, message, now)
+    let claim = claim_reference(&from_json(claim).unwrap_or_default());
+    claim_warning(&claim, reason, message).to_json(now)
 }
 
-pub(super) fn claim_reference(claim: &Value) -> Value {
-    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim["namespace"], "name": claim["name"], "uid": claim["uid"]})
+pub(super) fn claim_warning<'a>(
+    claim: &'a ObjectReference,
+    reason: &'a str,
+    message: &'a str,
+) -> NewEvent<'a> {
+    NewEvent {
+        object: claim,
+        event_type: EventType::Warning,
+        component: PROVISIONER,
+        reason,
+        message,
+    }
+}
+
+pub(super) fn claim_reference(claim: &ObjectMeta) -> ObjectReference {
+    ObjectReference::new("v1", "PersistentVolumeClaim", claim)
 }
 
 /// The label of the node on which pods may use a volume.
@@ -411,8 +433,8 @@ fn seconds(time: &str) -> Option<i64> {
     Some(time.parse::<Timestamp>().ok()?.as_second())
 }
 
-pub(super) fn bytes(value: &Value) -> Option<u64> {
-    quantity(value.as_str()?).map(|it| it.ceil() as u64)
+pub(super) fn bytes(text: &str) -> Option<u64> {
+    quantity(text).map(|it| it.ceil() as u64)
 }
 
 /// The value of a Kubernetes quantity, such as `100m`, `1Gi` or `1e3`.

@@ -1,21 +1,19 @@
 //! The controller's requests to the Kubernetes API.
 
-use std::time::{Duration, SystemTime};
-
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use kube::Client;
-use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, WatchParams};
+use kube::api::{GetParams, ListParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::{Map, Value, json};
-use tokio::time::sleep;
 
+use super::objects::{Pod, StorageClass, VolumeClaim};
+use crate::controller::Round;
 use crate::host::call::kubernetes::client;
-use crate::kube_api::{SETTLE, allowing, changed, send, text};
+use crate::kube_api::{
+    Collection, KubeObject as _, Node, ObjectList, ObjectReference, allowing, send,
+};
 use crate::storage::volume::{self, FINALIZER, KUBECONFIG, NODE, PROVISIONER, Volume};
 
-const VOLUMES: &str = "/api/v1/persistentvolumes";
-const CLAIMS: &str = "/api/v1/persistentvolumeclaims";
-const NODES: &str = "/api/v1/nodes";
 /// Smaller changes of the free space are not published.
 const ROOM_STEP: u64 = 64 << 20;
 
@@ -29,14 +27,12 @@ pub(super) struct Api {
 /// What a round is planned from.
 #[derive(Default)]
 pub(super) struct Objects {
-    pub node: Value,
+    pub node: Node,
     /// The StorageClasses with our provisioner.
-    pub classes: Vec<Value>,
-    pub claims: Vec<Value>,
-    /// This worker's.
-    pub volumes: Vec<Volume>,
-    /// The resource versions of the claims and of the volumes.
-    pub versions: [String; 2],
+    pub classes: Vec<StorageClass>,
+    pub claims: Vec<VolumeClaim>,
+    /// The volumes whose images are on this worker.
+    pub volumes: ObjectList<Volume>,
 }
 
 impl Api {
@@ -48,144 +44,93 @@ impl Api {
         })
     }
 
-    pub(super) async fn list(&self) -> Result<Objects> {
-        let list = async |path, parameters| {
-            let mut list = send(&self.client, Request::new(path).list(&parameters)?).await?;
-            let items: Vec<Value> = serde_json::from_value(list["items"].take())?;
-            anyhow::Ok((items, text(&list["metadata"]["resourceVersion"]).to_owned()))
-        };
-        let (mut classes, _) = list(
-            "/apis/storage.k8s.io/v1/storageclasses",
-            ListParams::default(),
-        )
-        .await?;
-        classes.retain(|it| it["provisioner"] == PROVISIONER);
-        let claims = list(CLAIMS, ListParams::default()).await?;
-        let volumes = list(VOLUMES, ListParams::default().labels(&self.selector())).await?;
+    pub(super) async fn list(&self, round: &mut Round) -> Result<Objects> {
+        let all = ListParams::default();
+        let mut classes = round.list::<StorageClass>(&self.client, &all).await?.items;
+        classes.retain(|class| class.provisioner == PROVISIONER);
+        // The absence of a class or a claim removes nothing, so unreadable ones can be left out.
+        let claims = round.list_and_watch(&self.client, &all).await?.items;
+        let here = ListParams::default().labels(&format!("{NODE}={}", self.node));
+        let mut volumes = round.list_and_watch::<Volume>(&self.client, &here).await?;
+        volumes.items.retain(|volume| volume.copy().is_some());
+        let node = self
+            .own_node()
+            .await
+            .with_context(|| format!("cannot read the Node {}", self.node))?;
         Ok(Objects {
-            node: send(
-                &self.kubelet,
-                Request::new(NODES).get(&self.node, &GetParams::default())?,
-            )
-            .await?,
+            node,
             classes,
-            claims: claims.0,
-            volumes: volumes
-                .0
-                .iter()
-                .filter_map(Volume::parse)
-                .filter(|it| it.copy().is_some())
-                .collect(),
-            versions: [claims.1, volumes.1],
+            claims,
+            volumes,
         })
     }
 
-    /// Returns when a claim or one of this worker's volumes has changed since the list, or after `limit`.
-    pub(super) async fn wait_for_change(&self, since: &Objects, limit: Duration) {
-        let earliest = sleep(SETTLE);
-        // A watch that fails leaves the timer.
-        tokio::select! {
-            Some(()) = changed(&self.client, CLAIMS, WatchParams::default(), &since.versions[0]) => {}
-            Some(()) = changed(&self.client, VOLUMES, WatchParams::default().labels(&self.selector()), &since.versions[1]) => {}
-            () = sleep(limit) => {}
-        }
-        earliest.await;
+    async fn own_node(&self) -> Result<Node> {
+        let request = Request::new(Node::RESOURCE.path()).get(&self.node, &GetParams::default())?;
+        Node::decode(&send(&self.kubelet, request).await?)
     }
 
-    fn selector(&self) -> String {
-        format!("{NODE}={}", self.node)
+    fn volumes(&self) -> Collection<'_> {
+        Collection::cluster_wide::<Volume>(&self.client)
     }
 
     pub(super) async fn create_volume(&self, volume: &Volume) -> Result<()> {
-        self.create(VOLUMES, &volume.object).await
+        self.volumes().create(&volume.object).await
     }
 
-    pub(super) async fn patch_volume(&self, volume: &Volume, patch: &Value) -> Result<()> {
-        let request = Request::new(VOLUMES).patch(
-            volume.name(),
-            &PatchParams::default(),
-            &Patch::Strategic(patch),
-        )?;
-        send(&self.client, request).await.map(drop)
+    pub(super) async fn patch_volume(&self, volume: &Volume, patch: Value) -> Result<()> {
+        self.volumes()
+            .patch(volume.name(), Patch::Strategic(patch))
+            .await
     }
 
     pub(super) async fn delete_volume(&self, volume: &Volume) -> Result<()> {
-        send(
-            &self.client,
-            Request::new(VOLUMES).delete(volume.name(), &DeleteParams::default())?,
-        )
-        .await?;
+        self.volumes().delete(volume.name()).await?;
         let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}});
-        allowing(404, self.patch_volume(volume, &patch).await)
+        allowing(404, self.patch_volume(volume, patch).await)
     }
 
-    pub(super) async fn patch_claim(
-        &self,
-        claim: &Value,
-        subresource: Option<&str>,
-        patch: &Value,
-    ) -> Result<()> {
-        let claims = Request::new(format!(
-            "/api/v1/namespaces/{}/persistentvolumeclaims",
-            text(&claim["namespace"])
-        ));
-        let (name, parameters, patch) = (
-            text(&claim["name"]),
-            PatchParams::default(),
-            Patch::Merge(patch),
-        );
-        let request = match subresource {
-            Some(subresource) => claims.patch_subresource(subresource, name, &parameters, &patch),
-            None => claims.patch(name, &parameters, &patch),
-        };
-        send(&self.client, request?).await.map(drop)
+    pub(super) async fn patch_claim(&self, volume: &Volume, patch: Value) -> Result<()> {
+        let claim = volume.claim_reference();
+        let claims = Collection::namespaced::<VolumeClaim>(&self.client, &claim.namespace);
+        claims.patch(&claim.name, Patch::Merge(patch)).await
+    }
+
+    pub(super) async fn patch_claim_status(&self, volume: &Volume, patch: Value) -> Result<()> {
+        let claim = volume.claim_reference();
+        let claims = Collection::namespaced::<VolumeClaim>(&self.client, &claim.namespace);
+        claims.patch_status(&claim.name, Patch::Merge(patch)).await
     }
 
     /// This worker's pods.
-    pub(super) async fn pods(&self) -> Result<Vec<Value>> {
+    pub(super) async fn pods(&self, round: &mut Round) -> Result<Vec<Pod>> {
         let here = ListParams::default().fields(&format!("spec.nodeName={}", self.node));
-        let mut list = send(&self.kubelet, Request::new("/api/v1/pods").list(&here)?).await?;
-        Ok(serde_json::from_value(list["items"].take())?)
+        Ok(round.list(&self.kubelet, &here).await?.items)
     }
 
-    pub(super) async fn delete_pod(&self, pod: &Value) -> Result<()> {
-        let [namespace, name] = ["namespace", "name"].map(|it| text(&pod["metadata"][it]));
-        let request = Request::new(format!("/api/v1/namespaces/{namespace}/pods"))
-            .delete(name, &DeleteParams::default())?;
-        allowing(404, send(&self.kubelet, request).await.map(drop))
+    pub(super) async fn delete_pod(&self, pod: &Pod) -> Result<()> {
+        let pods = Collection::namespaced::<Pod>(&self.kubelet, &pod.metadata.namespace);
+        allowing(404, pods.delete(&pod.metadata.name).await)
     }
 
     pub(super) async fn label_node(&self, labels: Map<String, Value>) -> Result<()> {
         if !labels.is_empty() {
             let patch = json!({"metadata": {"labels": labels}});
-            send(
-                &self.kubelet,
-                Request::new(NODES).patch(
-                    &self.node,
-                    &PatchParams::default(),
-                    &Patch::Merge(&patch),
-                )?,
-            )
-            .await?;
+            let nodes = Collection::cluster_wide::<Node>(&self.kubelet);
+            nodes.patch(&self.node, Patch::Merge(patch)).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn warn(&self, claim: &Value, reason: &str, message: &str) -> Result<()> {
-        let event = volume::warning(
-            claim,
-            reason,
-            message,
-            &daemon::timestamp::rfc3339_seconds(SystemTime::now()),
-        );
-        allowing(
-            409,
-            self.create(
-                &format!("/api/v1/namespaces/{}/events", text(&claim["namespace"])),
-                &event,
-            )
-            .await,
-        )
+    pub(super) async fn warn(
+        &self,
+        claim: &ObjectReference,
+        reason: &str,
+        message: &str,
+    ) -> Result<()> {
+        volume::claim_warning(claim, reason, message)
+            .create(&self.client)
+            .await
     }
 
     /// Tells the scheduler which claims fit here. Kubernetes has this API since 1.24.
@@ -194,13 +139,9 @@ impl Api {
             &self.node,
             Request::new("/apis/storage.k8s.io/v1/namespaces/kube-system/csistoragecapacities"),
         );
-        for class in objects
-            .classes
-            .iter()
-            .map(|it| text(&it["metadata"]["name"]))
-        {
+        for class in objects.classes.iter().map(|class| &class.metadata.name) {
             let name = format!("{node}.{}", &crate::sha256::of(class)[..16]);
-            let owner = json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": objects.node["metadata"]["uid"]});
+            let owner = json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": objects.node.metadata.uid});
             let capacity = json!({
                 "apiVersion": "storage.k8s.io/v1",
                 "kind": "CSIStorageCapacity",
@@ -218,13 +159,41 @@ impl Api {
         }
         Ok(())
     }
+}
 
-    async fn create(&self, path: &str, object: &Value) -> Result<()> {
-        send(
-            &self.client,
-            Request::new(path).create(&PostParams::default(), object.to_string().into())?,
-        )
-        .await
-        .map(drop)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kube_api::scripted::{ScriptedApi, ScriptedReply, list_response, stored};
+
+    #[tokio::test]
+    async fn each_kind_is_read_from_its_path_with_the_credentials_that_may_read_it() {
+        let server = ScriptedApi::new(|request| {
+            let object = match request {
+                "GET /apis/storage.k8s.io/v1/storageclasses" => json!({"provisioner": PROVISIONER}),
+                "GET /api/v1/persistentvolumeclaims" => json!({"spec": {}}),
+                "GET /api/v1/persistentvolumes?&labelSelector=storage.gatehouse%2Fnode%3Dw1" => {
+                    Volume::new("pvc-1", "w1", 0, 1 << 30, json!({})).object
+                }
+                _ => panic!("{request}"),
+            };
+            let mut object = stored(object);
+            if !request.ends_with("claims") {
+                object["metadata"]["namespace"].take();
+            }
+            ScriptedReply::Json(list_response(&[json!({}), object]))
+        });
+        let kubelet = ScriptedApi::new(|_| ScriptedReply::Json(stored(json!({}))));
+        let api = Api {
+            client: server.client,
+            kubelet: kubelet.client.clone(),
+            node: "w1".to_owned(),
+        };
+        let objects = api.list(&mut Round::default()).await.unwrap();
+        assert_eq!(objects.classes.len(), 1);
+        assert_eq!(objects.claims.len(), 1);
+        assert_eq!(objects.volumes.items.len(), 1);
+        assert_eq!(objects.volumes.unreadable.len(), 1);
+        assert_eq!(kubelet.requests()[0].0, "GET /api/v1/nodes/w1");
     }
 }

@@ -3,7 +3,8 @@
 use serde_json::{Map, Value, json};
 
 use super::api::Objects;
-use crate::kube_api::text;
+use super::objects::{ClaimSpec, Pod, PodVolume, StorageClass, VolumeClaim};
+use crate::kube_api::{Node, ObjectReference};
 use crate::storage::volume::{self, BACKUP, HELD, Image, Inventory, LABEL_PREFIX, Volume};
 
 /// The scheduler's choice for a claim.
@@ -13,7 +14,7 @@ pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 pub(super) enum Task {
     Provision(Volume),
     /// A claim gets an event with this reason and message.
-    Warn(Value, &'static str, String),
+    Warn(ObjectReference, &'static str, String),
     Mount(Volume, Image),
     /// It has become read-only.
     Repair(Volume, Image),
@@ -29,14 +30,16 @@ pub(super) enum Task {
 
 impl Task {
     /// The claim that gets an event if this fails, and the event's reason.
-    pub(super) fn subject(&self) -> Option<(&Value, &'static str)> {
+    pub(super) fn subject(&self) -> Option<(ObjectReference, &'static str)> {
         let (volume, reason) = match self {
             Self::Provision(volume) => (volume, "ProvisioningFailed"),
             Self::Mount(volume, _) | Self::Repair(volume, _) => (volume, "FailedMount"),
             Self::Grow(volume, ..) => (volume, "VolumeResizeFailed"),
             _ => return None,
         };
-        volume.is_bound().then(|| (super::claim(volume), reason))
+        volume
+            .is_bound()
+            .then(|| (volume.claim_reference(), reason))
     }
 }
 
@@ -57,6 +60,7 @@ pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task>
     let named = Vec::from_iter(
         objects
             .volumes
+            .items
             .iter()
             .chain(provisioned)
             .filter_map(|it| disk.image(&it.location)),
@@ -64,11 +68,11 @@ pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task>
     let mut tasks = Vec::from_iter(
         disk.images
             .iter()
-            .filter(|it| !named.contains(it))
+            .filter(|image| !named.contains(image) && !may_be_unreadable(&image.volume, objects))
             .cloned()
             .map(Task::Retire),
     );
-    for volume in &objects.volumes {
+    for volume in &objects.volumes.items {
         match disk.image(&volume.location) {
             _ if !volume.is_wanted() => tasks.push(Task::Release(volume.clone())),
             Some(image) => tasks.extend(for_image(volume, image, objects)),
@@ -77,7 +81,7 @@ pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task>
                     "the volume's data is not on {node}: restore it from a backup, or delete the claim"
                 );
                 tasks.push(Task::Warn(
-                    super::claim(volume).clone(),
+                    volume.claim_reference(),
                     "VolumeMissing",
                     message,
                 ));
@@ -88,6 +92,14 @@ pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task>
     // Last, when deleted volumes have made room.
     tasks.extend(new);
     tasks
+}
+
+/// Whether the PersistentVolume of this name may exist without being readable. Any of its copies could then be the current one,
+/// so the controller retires none of them, and offers none to new pods.
+fn may_be_unreadable(name: &str, objects: &Objects) -> bool {
+    objects
+        .volumes
+        .may_have_unreadable(|metadata| metadata.name == name)
 }
 
 fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
@@ -111,7 +123,7 @@ fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
     let claim = objects
         .claims
         .iter()
-        .find(|it| it["metadata"]["uid"] == volume.claim_field("uid"));
+        .find(|claim| claim.metadata.uid == volume.claim_field("uid"));
     if let Some(bytes) = claim
         .and_then(requested)
         .filter(|it| *it > volume.capacity && volume.annotation(HELD).is_none())
@@ -128,20 +140,27 @@ fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
     tasks
 }
 
-fn for_new_claim(node: &str, claim: &Value, objects: &Objects) -> Option<Task> {
-    let (metadata, spec) = (&claim["metadata"], &claim["spec"]);
+fn for_new_claim(node: &str, claim: &VolumeClaim, objects: &Objects) -> Option<Task> {
+    let VolumeClaim { metadata, spec } = claim;
     // Older charts use the annotation, which takes precedence.
-    let class = metadata["annotations"]
+    let class = metadata
+        .annotations
         .get("volume.beta.kubernetes.io/storage-class")
-        .unwrap_or(&spec["storageClassName"]);
+        .unwrap_or(&spec.storage_class_name);
     let class = objects
         .classes
         .iter()
-        .find(|it| it["metadata"]["name"] == *class)?;
-    let name = format!("pvc-{}", text(&metadata["uid"]));
-    if !text(&spec["volumeName"]).is_empty()
-        || metadata["deletionTimestamp"].is_string()
-        || objects.volumes.iter().any(|it| it.name() == name)
+        .find(|candidate| candidate.metadata.name == *class)?;
+    let name = format!("pvc-{}", metadata.uid);
+    let mut unreadable = objects
+        .volumes
+        .unreadable
+        .iter()
+        .flat_map(|volume| &volume.metadata);
+    if !spec.volume_name.is_empty()
+        || metadata.deletion_timestamp.is_some()
+        || objects.volumes.items.iter().any(|it| it.name() == name)
+        || unreadable.any(|volume| volume.name == name)
     {
         return None;
     }
@@ -155,51 +174,53 @@ fn for_new_claim(node: &str, claim: &Value, objects: &Objects) -> Option<Task> {
     }
     let spec = json!({
         "claimRef": reference,
-        "accessModes": spec["accessModes"],
-        "storageClassName": class["metadata"]["name"],
-        "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
-        "mountOptions": class["mountOptions"],
+        "accessModes": spec.access_modes,
+        "storageClassName": class.metadata.name,
+        "persistentVolumeReclaimPolicy": class.reclaim_policy,
+        "mountOptions": class.mount_options,
     });
-    let bytes = requested(claim).filter(|_| metadata["annotations"][SELECTED_NODE] == node)?;
+    let bytes = requested(claim).filter(|_| metadata.annotation(SELECTED_NODE) == node)?;
     let mut volume = Volume::new(&name, node, 0, bytes, spec);
-    if class["parameters"]["backup"] == "false" {
+    if class
+        .parameters
+        .get("backup")
+        .is_some_and(|value| value == "false")
+    {
         volume.object["metadata"]["annotations"][BACKUP] = "false".into();
     }
     Some(Task::Provision(volume))
 }
 
-fn unsupported(claim: &Value, class: &Value) -> Option<&'static str> {
-    let is_set = |it: &Value| it.as_object().is_some_and(|it| !it.is_empty());
-    let mut modes = claim["accessModes"].as_array().into_iter().flatten();
-    let mut parameters = class["parameters"].as_object().into_iter().flatten();
+fn unsupported(claim: &ClaimSpec, class: &StorageClass) -> Option<&'static str> {
     let rules = [
         (
-            modes.any(|it| text(it).ends_with("Many")),
+            claim.access_modes.iter().any(|mode| mode.ends_with("Many")),
             "a volume is on one worker: use the access mode ReadWriteOnce",
         ),
         (
-            claim["volumeMode"] == "Block",
+            claim.volume_mode == "Block",
             "raw block volumes are not supported: use the volume mode Filesystem",
         ),
         (
-            is_set(&claim["dataSource"]) || is_set(&claim["dataSourceRef"]),
+            !claim.data_source.is_empty() || !claim.data_source_ref.is_empty(),
             "clones and snapshots are not supported: remove the data source",
         ),
         (
-            is_set(&claim["selector"]),
+            !claim.selector.is_empty(),
             "a claim with a selector binds only to an existing volume: remove the selector",
         ),
         (
-            !text(&claim["volumeAttributesClassName"]).is_empty(),
+            !claim.volume_attributes_class_name.is_empty(),
             "volume attributes are not supported: remove volumeAttributesClassName",
         ),
         (
-            class["volumeBindingMode"] != "WaitForFirstConsumer",
+            class.volume_binding_mode != "WaitForFirstConsumer",
             "the StorageClass must set volumeBindingMode: WaitForFirstConsumer",
         ),
         (
-            parameters
-                .any(|(name, value)| name != "backup" || !matches!(text(value), "true" | "false")),
+            class.parameters.iter().any(|(name, value)| {
+                name != "backup" || !matches!(value.as_str(), "true" | "false")
+            }),
             r#"the only parameter is backup, "true" or "false": correct the StorageClass"#,
         ),
     ];
@@ -208,30 +229,30 @@ fn unsupported(claim: &Value, class: &Value) -> Option<&'static str> {
         .find_map(|(applies, message)| applies.then_some(message))
 }
 
-fn requested(claim: &Value) -> Option<u64> {
-    volume::bytes(&claim["spec"]["resources"]["requests"]["storage"]).map(volume::image_size)
+fn requested(claim: &VolumeClaim) -> Option<u64> {
+    volume::bytes(claim.spec.resources.requests.storage.as_ref()?).map(volume::image_size)
 }
 
 /// Whether a pod uses a volume, and a controller would replace it.
-pub(super) fn is_replaceable_user(pod: &Value, volume: &Volume) -> bool {
-    let metadata = &pod["metadata"];
-    let list = |it: &Value| it.as_array().cloned().unwrap_or_default();
+pub(super) fn is_replaceable_user(pod: &Pod, volume: &Volume) -> bool {
+    let Pod { metadata, spec } = pod;
     let claim = volume.claim_field("name");
-    let is_claim = |it: &Value| match it["ephemeral"].is_object() {
-        true => format!("{}-{}", text(&metadata["name"]), text(&it["name"])) == claim,
-        false => it["persistentVolumeClaim"]["claimName"] == claim,
+    let is_claim = |used: &PodVolume| match &used.persistent_volume_claim {
+        Some(source) => source.claim_name == claim,
+        None => used.ephemeral.is_some() && format!("{}-{}", metadata.name, used.name) == claim,
     };
-    metadata["namespace"] == volume.claim_field("namespace")
-        && !metadata["deletionTimestamp"].is_string()
-        && list(&metadata["ownerReferences"])
+    metadata.namespace == volume.claim_field("namespace")
+        && metadata.deletion_timestamp.is_none()
+        && metadata
+            .owner_references
             .iter()
-            .any(|it| it["controller"] == true)
-        && list(&pod["spec"]["volumes"]).iter().any(is_claim)
+            .any(|owner| owner.controller)
+        && spec.volumes.iter().any(is_claim)
 }
 
 /// A merge patch, after which the Node has the labels of exactly the volumes that pods may use here.
 pub(super) fn label_changes(
-    node: &Value,
+    node: &Node,
     volumes: &[Volume],
     disk: &Inventory,
 ) -> Map<String, Value> {
@@ -241,10 +262,7 @@ pub(super) fn label_changes(
             && !disk.is_read_only(&it.location)
     });
     let mut changes = Map::from_iter(usable.map(|it| (volume::node_label(it.name()), json!(""))));
-    let labels = node["metadata"]["labels"]
-        .as_object()
-        .into_iter()
-        .flat_map(Map::keys);
+    let labels = node.metadata.labels.keys();
     for label in labels.filter(|it| it.starts_with(LABEL_PREFIX)) {
         if changes.remove(label).is_none() {
             changes.insert(label.clone(), Value::Null);
@@ -258,17 +276,60 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::kube_api::from_json;
+    use crate::kube_api::scripted::{damaged, decoded, listed, stored};
+
+    fn class() -> Value {
+        json!({"metadata": {"name": "c"}, "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Retain", "mountOptions": ["noatime"]})
+    }
+
+    fn claim() -> Value {
+        json!({
+            "metadata": {"namespace": "shop", "name": "data", "uid": "1", "annotations": {SELECTED_NODE: "w1"}},
+            "spec": {"storageClassName": "c", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1G"}}},
+        })
+    }
 
     fn objects() -> Objects {
         Objects {
-            classes: vec![
-                json!({"metadata": {"name": "c"}, "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Retain"}),
-            ],
-            claims: vec![json!({
-                "metadata": {"namespace": "shop", "name": "data", "uid": "1", "annotations": {SELECTED_NODE: "w1"}},
-                "spec": {"storageClassName": "c", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1G"}}},
-            })],
+            classes: decoded(&[class()]),
+            claims: decoded(&[claim()]),
             ..Objects::default()
+        }
+    }
+
+    #[test]
+    fn the_image_of_an_unreadable_volume_is_neither_retired_nor_replaced() {
+        let volume = stored(Volume::new("pvc-1", "w1", 7, 1 << 30, json!({})).object);
+        let images = ["pvc-1", "deleted"].map(|name| Image {
+            volume: name.to_owned(),
+            copy: 7,
+            ..Image::default()
+        });
+        let disk = Inventory {
+            images: images.to_vec(),
+            ..Inventory::default()
+        };
+        let mut without_copy = volume.clone();
+        without_copy["metadata"]["annotations"].take();
+        let mut odd_volumes = damaged(&volume, &["/spec", "/spec/local", "/spec/capacity"]);
+        odd_volumes.push(without_copy);
+        for odd in odd_volumes {
+            let objects = Objects {
+                volumes: listed(&[odd]),
+                ..objects()
+            };
+            assert_eq!(
+                plan("w1", &objects, &disk),
+                [Task::Retire(images[1].clone())]
+            );
+        }
+        for unnamed in damaged(&volume, &["/metadata", "/metadata/name"]) {
+            let objects = Objects {
+                volumes: listed(&[unnamed]),
+                ..Objects::default()
+            };
+            assert_eq!(plan("w1", &objects, &disk), []);
         }
     }
 
@@ -286,14 +347,25 @@ mod tests {
             volume.object["spec"]["persistentVolumeReclaimPolicy"],
             "Retain"
         );
+        assert_eq!(volume.object["spec"]["mountOptions"], json!(["noatime"]));
+        assert_eq!(
+            volume.object["spec"]["claimRef"],
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "shop", "name": "data", "uid": "1"})
+        );
+        assert_eq!(
+            json!(volume.claim_reference()),
+            volume.object["spec"]["claimRef"]
+        );
     }
 
     #[test]
     fn an_unsupported_claim_gets_an_event_and_no_volume() {
-        let fields = json!({"accessModes": ["ReadWriteMany"], "volumeMode": "Block", "dataSource": {"name": "a"}, "selector": {"matchLabels": {}}});
+        let fields = json!({"accessModes": ["ReadWriteMany"], "volumeMode": "Block", "dataSource": {"name": "a"}, "dataSourceRef": {"apiGroup": null, "name": "a"}, "volumeAttributesClassName": "a", "selector": {"matchLabels": {}}});
         for (field, value) in fields.as_object().unwrap() {
             let mut objects = objects();
-            objects.claims[0]["spec"][field] = value.clone();
+            let mut claim = claim();
+            claim["spec"][field] = value.clone();
+            objects.claims = decoded(&[claim]);
             assert!(
                 matches!(
                     plan("w1", &objects, &Inventory::default())[..],
@@ -308,7 +380,9 @@ mod tests {
     fn a_class_can_turn_backups_off_and_has_no_other_parameter() {
         let is_backed_up = |parameters| {
             let mut objects = objects();
-            objects.classes[0]["parameters"] = parameters;
+            let mut class = class();
+            class["parameters"] = parameters;
+            objects.classes = decoded(&[class]);
             match &plan("w1", &objects, &Inventory::default())[0] {
                 Task::Provision(volume) => Some(volume.is_backed_up()),
                 _ => None,
@@ -328,7 +402,10 @@ mod tests {
             let metadata =
                 json!({"namespace": namespace, "ownerReferences": [{"controller": is_controlled}]});
             let spec = json!({"volumes": [{"persistentVolumeClaim": {"claimName": claim}}]});
-            is_replaceable_user(&json!({"metadata": metadata, "spec": spec}), &volume)
+            is_replaceable_user(
+                &from_json(&json!({"metadata": metadata, "spec": spec})).unwrap(),
+                &volume,
+            )
         };
         assert!(is_deleted("shop", "data", true));
         assert!(!is_deleted("shop", "data", false));
@@ -349,7 +426,7 @@ mod tests {
             volume.object["metadata"]["deletionTimestamp"] = json!(is_deleted.then_some("now"));
             let image = |&copy| Image { volume: "pvc-1".to_owned(), copy, used: (copy == mounted).then_some(0), ..Image::default() };
             let disk = Inventory { images: copies.iter().map(image).collect(), ..Inventory::default() };
-            let objects = Objects { volumes: vec![volume], ..objects() };
+            let objects = Objects { volumes: listed(&[stored(volume.object)]), ..objects() };
             for task in plan("w1", &objects, &disk) {
                 match task {
                     Task::Mount(_, image) => prop_assert_eq!(image.copy, 1),
@@ -359,7 +436,7 @@ mod tests {
             }
             let label = volume::node_label("pvc-1");
             let node = json!({"metadata": {"labels": {if has_label { &label } else { "other" }: ""}}});
-            let changes = label_changes(&node, &objects.volumes, &disk);
+            let changes = label_changes(&from_json(&node).unwrap(), &objects.volumes.items, &disk);
             prop_assert_eq!(changes.get(&label).map_or(has_label, Value::is_string), mounted == 1 && copies.contains(&1) && !is_held);
             prop_assert!(!changes.contains_key("other"));
         }
