@@ -71,8 +71,9 @@ impl Round<'_> {
         let is_cancelled = || site.environment.cancel.is_cancelled();
         let mut steps = plan.steps.as_slice();
         while let Some(first) = steps.first() {
-            let together =
-                |step: &&Step| !step.alone && (step.phase, step.turn) == (first.phase, first.turn);
+            let together = |step: &&Step| {
+                !step.alone && (step.phase_id, step.turn) == (first.phase_id, first.turn)
+            };
             let count = match first.alone {
                 true => 1,
                 false => steps.iter().take_while(together).count(),
@@ -128,7 +129,7 @@ impl Round<'_> {
         }
         self.report(&Event::StepStarted {
             step,
-            phase: names::standard(step.phase),
+            phase: step.phase_id.display_name(),
             number: self.started.fetch_add(1, Ordering::Relaxed) + 1,
             total: self.plan.steps.len(),
         })?;

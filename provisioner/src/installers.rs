@@ -13,20 +13,22 @@ use serde::Serialize;
 use crate::host::site::Site;
 use crate::model::pki::rotation::Step as Rotation;
 use crate::model::plan::action::AddonChange;
-use crate::model::plan::{Phase, View};
+use crate::model::plan::{Phase, Plan, View};
 use crate::model::problem::{Problem, messages};
 use crate::model::render::addons::Addon;
 use crate::model::stack::Stack;
 
-/// Their phases run in this order, after the phase `add-ons`.
+/// The installers of all such add-ons.
 pub(crate) const ALL: &[Installer] = &[linkerd::INSTALLER];
 
 /// The code that takes the place of an add-on's manifest.
 pub(crate) struct Installer {
     /// Its name, whether it is enabled, and its bundle items.
     pub(crate) addon: Addon,
-    /// Plans its installation, or its removal: this also runs while the add-on is disabled.
+    /// The phase that its steps belong to.
     pub(crate) phase: Phase,
+    /// Plans its installation, or its removal: this also runs while the add-on is disabled.
+    pub(crate) plan: fn(Phase, &View<'_>, &mut Plan),
     /// The commands whose output it needs from the masters, by name.
     pub(crate) queries: fn() -> BTreeMap<String, Call>,
     /// Its preflight checks.
@@ -61,6 +63,13 @@ pub(crate) fn enabled(
     stack: &Stack,
 ) -> impl Iterator<Item = &'static Installer> {
     ALL.iter().filter(|it| it.addon.is_enabled(spec, stack))
+}
+
+/// Adds the steps of the add-ons that are installed in this phase.
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+    for installer in ALL.iter().filter(|installer| installer.phase == phase) {
+        (installer.plan)(phase, view, plan);
+    }
 }
 
 /// Runs a step of the add-on with this name.

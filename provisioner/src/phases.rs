@@ -1,4 +1,4 @@
-//! Everything that happens to a cluster; [`planner`](crate::planning::planner) has the order. Each phase has a file of its own:
+//! Everything that happens to a cluster; [`Phase::OF_CLUSTER`] has the order. Each phase has a file of its own:
 //! what it finds to do (pure), and how that is done.
 
 pub(crate) mod addons;
@@ -25,6 +25,3 @@ pub(crate) mod wireguard;
 pub(crate) mod workers;
 
 use crate::model::plan::Phase;
-
-/// The last phase.
-pub(crate) const CLOSING: &str = "closing";

@@ -115,14 +115,14 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::plan::Action;
+    use crate::model::plan::{Action, Phase};
 
     #[test]
     fn a_run_that_did_not_finish_says_where_it_was_left() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("new/acme.journal");
         assert_eq!(Journal::left_at(&path), None);
-        let step = Step::new("etcd", "master-1", "join etcd", "", Action::Resize);
+        let step = Step::new(Phase::Etcd, "master-1", "join etcd", "", Action::Resize);
         let journal = Journal::begin(&path).unwrap();
         let started = Event::StepStarted {
             step: &step,

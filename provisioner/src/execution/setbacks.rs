@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::model::plan::action::VolumeChange;
-use crate::model::plan::{Action, Plan, Step};
-use crate::phases::{self, nodes};
+use crate::model::plan::{Action, Phase, Plan, Step};
+use crate::phases::nodes;
 
 /// The failures of one run that did not stop it.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl Setbacks {
 
     /// Notes a step that was not taken because its host is skipped.
     pub(crate) fn skipped(&mut self, step: &Step) {
-        self.departure_failed |= step.phase == "departures";
+        self.departure_failed |= step.phase_id == Phase::HostRemoval;
     }
 
     /// Whether a step may still be taken.
@@ -77,11 +77,9 @@ impl Setbacks {
             return false;
         }
         let is_troubled = self.has_broken_worker || !self.held.is_empty() || self.add_ons_failed;
-        let is_allowed = match step.phase {
-            "sizes" | "departures" => !is_troubled,
-            phases::CLOSING => !is_troubled && !self.departure_failed,
-            _ => !(is_add_on(step) && is_troubled),
-        };
+        let waits_for_repair = is_troubled && (step.phase_id.takes_hosts_away() || is_add_on(step));
+        let waits_for_removal = self.departure_failed && step.phase_id == Phase::Cleanup;
+        let is_allowed = !waits_for_repair && !waits_for_removal;
         self.is_withheld |= !is_allowed;
         is_allowed
     }
@@ -159,10 +157,10 @@ mod tests {
     fn a_worker_that_was_down_already_holds_a_rollout_but_no_removal() {
         let step = |phase, host, change| Step::new(phase, host, "", "", Action::Node(change));
         let plan = Plan {
-            steps: vec![step("workers", "w1", nodes::Change::Return)],
+            steps: vec![step(Phase::Workers, "w1", nodes::Change::Return)],
             ..Plan::default()
         };
-        let removal = step("departures", "w3", nodes::Change::Drain);
+        let removal = step(Phase::HostRemoval, "w3", nodes::Change::Drain);
         for was_down in [false, true] {
             let down = BTreeSet::from_iter(was_down.then(|| "w1".to_owned()));
             let mut setbacks =
@@ -170,7 +168,7 @@ mod tests {
             setbacks.failed(&plan, &plan.steps[0], "");
             assert_eq!(setbacks.allows(&removal), was_down);
             assert_eq!(setbacks.is_rest_done(), was_down);
-            assert!(!setbacks.allows(&step("workers", "w2", nodes::Change::Vacate)));
+            assert!(!setbacks.allows(&step(Phase::Workers, "w2", nodes::Change::Vacate)));
             assert!(!setbacks.allows(&removal) && !setbacks.is_rest_done());
         }
     }

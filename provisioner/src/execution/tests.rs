@@ -24,7 +24,7 @@ use crate::host::site::{KeyStore, Site};
 use crate::model::bundle::Bundle;
 use crate::model::error::Error;
 use crate::model::plan::action::{EtcdChange, NodeChange};
-use crate::model::plan::{Action, Step, View};
+use crate::model::plan::{Action, Phase, Step, View};
 use crate::model::stack::Stack;
 
 const MARK: &str = r#""gatehouse/vacated":"yes""#;
@@ -32,7 +32,7 @@ const UNMARK: &str = r#""gatehouse/vacated":null"#;
 const UNCORDON: &str = r#""unschedulable":null"#;
 
 fn step(host: &str, action: Action) -> impl Fn(&Site<'_>) -> Result<()> {
-    let step = Step::new("test", host, "", "", action);
+    let step = Step::new(Phase::Workers, host, "", "", action);
     move |site| {
         let (items, facts) = (BTreeMap::new(), BTreeMap::new());
         let stack = Stack::choose(site.spec, &items).unwrap();

@@ -36,12 +36,8 @@ use crate::phases::{addons, rollout};
 const LABEL: &str = "linkerd.io/control-plane-ns";
 pub(super) const INSTALLER: Installer = Installer {
     addon: ADDON,
-    phase: Phase {
-        name: "mesh",
-        about: "Linkerd, if enabled, and then the ingress controller",
-        parts: &["linkerd"],
-        plan,
-    },
+    phase: Phase::Mesh,
+    plan,
     queries: state::questions,
     preflight,
     run,
@@ -80,7 +76,7 @@ fn preflight(view: &View<'_>) -> Vec<Problem> {
     )]
 }
 
-fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
     }
@@ -90,7 +86,7 @@ fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
-fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan_control_plane(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(first) = view.masters().next() else {
         return;
     };
@@ -123,7 +119,7 @@ fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         return;
     };
     let action = Action::Addon(ADDON.name, change);
-    let step = Step::new(phase.name, &first.host.name, what, reason, action);
+    let step = Step::new(phase, &first.host.name, what, reason, action);
     plan.steps.push(step.alone());
 }
 

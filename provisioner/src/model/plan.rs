@@ -52,9 +52,12 @@ pub struct Plan {
 /// One step. It can be repeated, whether it was done before, half done or not at all.
 #[derive(Clone, Debug, Serialize)]
 pub struct Step {
-    /// The phase that it belongs to.
-    #[serde(flatten, serialize_with = "names::phase_keys")]
+    /// The name of the step's phase, as `plan --json` has it under `phase`.
+    #[serde(skip)]
     pub phase: &'static str,
+    /// The phase that [`Step::phase`] names for the library's callers. Only [`Step::new`] and [`Step::moved_to`] set the two.
+    #[serde(flatten)]
+    pub(crate) phase_id: Phase,
     /// The host that it changes.
     pub host: String,
     /// What happens, in a few words: `install kubelet`.
@@ -81,14 +84,15 @@ pub struct Step {
 impl Step {
     /// One that may be taken while others are taken on other hosts.
     pub(crate) fn new(
-        phase: &'static str,
+        phase: Phase,
         host: &str,
         what: impl Into<String>,
         reason: &str,
         action: Action,
     ) -> Self {
         Self {
-            phase,
+            phase: phase.key(),
+            phase_id: phase,
             host: host.to_owned(),
             what: what.into(),
             reasons: vec![reason.to_owned()],
@@ -97,6 +101,15 @@ impl Step {
             turn: 0,
             despite_skip: false,
             action,
+        }
+    }
+
+    /// Returns the step as a part of another phase.
+    pub(crate) fn moved_to(self, phase: Phase) -> Self {
+        Self {
+            phase: phase.key(),
+            phase_id: phase,
+            ..self
         }
     }
 
@@ -143,7 +156,7 @@ impl Step {
 
 impl Plan {
     /// Adds what brings a phase's components on a host up to date.
-    pub(crate) fn components(&mut self, phase: &Phase, view: &View<'_>, seen: &Seen<'_>) {
+    pub(crate) fn components(&mut self, phase: Phase, view: &View<'_>, seen: &Seen<'_>) {
         for component in phase.components(&view.context(seen)) {
             self.component(phase, view, seen, component);
         }
@@ -152,7 +165,7 @@ impl Plan {
     /// Adds what brings a component up to date, if anything has to be done.
     pub(crate) fn component(
         &mut self,
-        phase: &Phase,
+        phase: Phase,
         view: &View<'_>,
         seen: &Seen<'_>,
         component: Component,
@@ -173,16 +186,13 @@ impl Plan {
         } else {
             "adjust"
         };
+        let what = format!("{verb} {}", names::standard(component.name));
+        let reasons = change.reasons.clone();
+        let action = Action::Component(Box::new(component), change);
         self.steps.push(Step {
-            phase: phase.name,
-            host: seen.host.name.clone(),
-            what: format!("{verb} {}", names::standard(component.name)),
-            reasons: change.reasons.clone(),
+            reasons,
             interrupts: interrupts.map(str::to_owned),
-            alone: false,
-            turn: 0,
-            despite_skip: false,
-            action: Action::Component(Box::new(component), change),
+            ..Step::new(phase, &seen.host.name, what, "", action)
         });
     }
 

@@ -26,7 +26,7 @@ use crate::model::state::addons::NOTE;
 
 const CLASS: &str = "IngressClass";
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
     }
@@ -41,7 +41,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
-pub(crate) fn plan_ingress(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_ingress(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     plan_manifests(phase, view, plan, Manifest::is_ingress);
     // They admit what the new controller enforces.
     plan_manifests(phase, view, plan, |it| it.name == admission::MANIFEST);
@@ -51,7 +51,7 @@ pub(crate) fn plan_ingress(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
-fn plan_removals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan_removals(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(first) = view.masters().next() else {
         return;
     };
@@ -63,12 +63,12 @@ fn plan_removals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         );
         let action = Action::RemoveManifest(manifest);
         plan.steps
-            .push(Step::new(phase.name, &first.host.name, what, reason, action).alone());
+            .push(Step::new(phase, &first.host.name, what, reason, action).alone());
     }
 }
 
 pub(super) fn plan_manifests(
-    phase: &Phase,
+    phase: Phase,
     view: &View<'_>,
     plan: &mut Plan,
     is_due: fn(&Manifest) -> bool,
@@ -103,7 +103,7 @@ pub(super) fn plan_manifests(
         let action = Action::Manifest(manifest);
         plan.steps.push(Step {
             interrupts: overwrites,
-            ..Step::new(phase.name, host, what, &reason, action).alone()
+            ..Step::new(phase, host, what, &reason, action).alone()
         });
     }
 }

@@ -64,7 +64,7 @@ pub(crate) fn forget_published(site: &Site<'_>) -> Result<()> {
     site.kube().delete(&published).map(drop)
 }
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.component(phase, view, seen, component());
     }

@@ -9,7 +9,7 @@ use crate::model::plan::view::wanted_items;
 use crate::model::plan::{Action, Plan, Step, View};
 use crate::model::render;
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in &view.hosts {
         let components = render::components(&view.context(seen));
         let missing: BTreeSet<&str> = wanted_items(&components)
@@ -26,6 +26,6 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let action = Action::Send(missing.into_iter().map(str::to_owned).collect());
         let host = &seen.host.name;
         plan.steps
-            .push(Step::new(phase.name, host, what, reason, action));
+            .push(Step::new(phase, host, what, reason, action));
     }
 }

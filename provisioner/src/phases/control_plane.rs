@@ -4,13 +4,13 @@ use super::Phase;
 use crate::model::plan::{Action, Plan, Step, View};
 use crate::model::render::backup::TIMER;
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();
     for seen in view.masters() {
         plan.components(phase, view, seen);
         if view.spec.oidc.is_none() && seen.facts.runs_own(agent::oidc::UNIT) {
             plan.steps.push(Step::new(
-                phase.name,
+                phase,
                 &seen.host.name,
                 "stop the OIDC relay",
                 "the cluster file has no `oidc` section",
@@ -21,18 +21,13 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         if !view.stack.guards_ingresses() && seen.facts.runs_own(guard) {
             let (host, what) = (&seen.host.name, "stop the ingress guard");
             let reason = "it is for F5's ingress controller";
-            plan.steps.push(Step::new(
-                phase.name,
-                host,
-                what,
-                reason,
-                Action::Stop(guard),
-            ));
+            plan.steps
+                .push(Step::new(phase, host, what, reason, Action::Stop(guard)));
         }
         if view.spec.backup.is_none() && seen.facts.runs_own(TIMER) {
             let (host, what) = (&seen.host.name, "disable scheduled backups");
             let reason = "the cluster file has no `backup` section; existing backups are kept";
-            let step = Step::new(phase.name, host, what, reason, Action::Stop(TIMER));
+            let step = Step::new(phase, host, what, reason, Action::Stop(TIMER));
             plan.steps.push(step);
         }
     }

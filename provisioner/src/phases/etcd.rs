@@ -42,7 +42,7 @@ pub(super) fn exists(view: &View<'_>) -> bool {
     view.masters().any(|seen| has_data(seen.facts))
 }
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     // Preflight reports it.
     if conflict(view).is_some() {
         plan.defer("it is clear which master has etcd's data", |plan| {
@@ -88,14 +88,14 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
-fn seal(phase: &Phase, seen: &Seen<'_>) -> Step {
+fn seal(phase: Phase, seen: &Seen<'_>) -> Step {
     let what = "disable etcd bootstrap";
     let reason = "a member that loses its data must not create or join a cluster by itself";
     step(phase, &seen.host.name, what, reason, Change::Seal)
 }
 
 /// A snapshot carries its alarms into the restored cluster, where no member would ever clear them.
-fn disarm(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
+fn disarm(phase: Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
     let alarms = view.cluster.etcd.alarms();
     let is_stale = |alarm: &Alarm| {
         let is_gone = |id| members.iter().all(|it| it.id != id);
@@ -113,7 +113,7 @@ fn disarm(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
 }
 
 /// Only where the member works, so that the old data is not the last copy.
-fn prune(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn prune(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let works = |seen: &&Seen<'_>| view.etcd_on(seen).responds() && has_data(seen.facts);
     for seen in view.masters().filter(works) {
         let paths = data::surplus(seen.facts);
@@ -128,7 +128,7 @@ fn prune(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 /// Starts members that are there, all at the same time: none serves anybody before most of them run.
-fn wake(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn wake(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for record in &view.leaving {
         if record.role.is_master() && !view.abandoned.contains(&record.name) {
             let reason =
@@ -162,7 +162,7 @@ fn wake(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 /// No host has a member.
-fn begin(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn begin(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for (index, seen) in view.masters().enumerate() {
         if index > 0 {
             join_and_promote(phase, view, plan, seen);
@@ -179,7 +179,7 @@ fn begin(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 
 /// What is broken is mended before anything that works is touched, and etcd takes one learner at a time: first members
 /// start that only have to, then entries go behind which nobody is, then learners get their votes, and newcomers are last.
-fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
+fn change_members(phase: Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
     let (mut stopped, mut learners, mut well, mut newcomers) = (vec![], vec![], vec![], vec![]);
     for seen in view.masters() {
         let active = seen.facts.is_active(UNIT);
@@ -239,7 +239,7 @@ fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Me
 
 /// Brings a voter up to date; whether it begins anew. The others know its new address before it listens there alone.
 fn update(
-    phase: &Phase,
+    phase: Phase,
     view: &View<'_>,
     plan: &mut Plan,
     members: &[Member],
@@ -286,7 +286,7 @@ fn is_lost(view: &View<'_>, record: &Record, member: &Member) -> bool {
 }
 
 /// How a host that leaves is taken out of etcd, if it still takes part.
-pub(super) fn departure(phase: &Phase, view: &View<'_>, record: &Record) -> Option<Step> {
+pub(super) fn departure(phase: Phase, view: &View<'_>, record: &Record) -> Option<Step> {
     let members = view.cluster.etcd.members()?;
     let own = entry(members, record.address).filter(|it| !is_lost(view, record, it))?;
     let change = Change::Leave {
@@ -300,12 +300,12 @@ pub(super) fn departure(phase: &Phase, view: &View<'_>, record: &Record) -> Opti
     Some(step(phase, &record.name, what, reason, change))
 }
 
-fn forget(phase: &Phase, host: &str, id: u64, reason: &str) -> Step {
+fn forget(phase: Phase, host: &str, id: u64, reason: &str) -> Step {
     let what = "remove its failed etcd member";
     step(phase, host, what, reason, Change::Leave { id, lost: true })
 }
 
-fn join_and_promote(phase: &Phase, view: &View<'_>, plan: &mut Plan, seen: &Seen<'_>) {
+fn join_and_promote(phase: Phase, view: &View<'_>, plan: &mut Plan, seen: &Seen<'_>) {
     let reason = "it is not a member";
     plan.steps.push(step(
         phase,
@@ -319,11 +319,11 @@ fn join_and_promote(phase: &Phase, view: &View<'_>, plan: &mut Plan, seen: &Seen
     plan.steps.push(promotion(phase, seen));
 }
 
-fn promotion(phase: &Phase, seen: &Seen<'_>) -> Step {
+fn promotion(phase: Phase, seen: &Seen<'_>) -> Step {
     let (what, reason) = ("promote it to a voter", "it joins as a learner");
     step(phase, &seen.host.name, what, reason, Change::Promote)
 }
 
-pub(super) fn step(phase: &Phase, host: &str, what: &str, reason: &str, change: Change) -> Step {
-    Step::new(phase.name, host, what, reason, Action::Etcd(change)).alone()
+pub(super) fn step(phase: Phase, host: &str, what: &str, reason: &str, change: Change) -> Step {
+    Step::new(phase, host, what, reason, Action::Etcd(change)).alone()
 }

@@ -14,7 +14,7 @@ use crate::model::render::nodeguard::{self, CONFIRM_SECONDS};
 use crate::model::state::isolation::guard;
 
 /// Lets everybody in who is there or comes: first where a guard is running already.
-pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_arrivals(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let guarded = |seen: &Seen<'_>| seen.facts.is_active(nodeguard::UNIT);
     for first in [true, false] {
         for seen in view.hosts.iter().filter(|seen| guarded(seen) == first) {
@@ -42,7 +42,7 @@ pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 /// Activates a host's policy, also if its files are right and the guard does not follow them.
-fn update(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
+fn update(phase: Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
     let (host, first) = (&seen.host.name, plan.steps.len());
     let Some(component) = phase.components(&view.context(seen)).pop() else {
         return;
@@ -55,13 +55,8 @@ fn update(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
         }
         (None, Some(fault)) => {
             let action = Action::Component(Box::new(component), Change::default());
-            plan.steps.push(Step::new(
-                phase.name,
-                host,
-                "reload nodeguard",
-                fault,
-                action,
-            ));
+            plan.steps
+                .push(Step::new(phase, host, "reload nodeguard", fault, action));
             true
         }
         (_, fault) => fault.is_some(),
@@ -73,7 +68,7 @@ fn update(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
     {
         let reason = "the node guard rolls back a change that blocks it";
         plan.steps.push(Step::new(
-            phase.name,
+            phase,
             host,
             "confirm SSH access",
             reason,
@@ -117,7 +112,7 @@ pub(crate) fn router_sources(site: &Site<'_>) -> BTreeMap<IpAddr, String> {
 }
 
 /// Shuts out who has gone. Sick workers follow in the next round.
-pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_departures(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(after) = view.after_departures() else {
         return;
     };

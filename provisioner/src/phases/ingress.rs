@@ -43,7 +43,7 @@ pub(crate) fn ask_current(site: &Site<'_>) -> Result<Option<IngressController>> 
 }
 
 /// What comes before the NodePorts lead to another one, if they are going to.
-pub(super) fn comparison(phase: &Phase, view: &View<'_>, host: &str) -> Option<Step> {
+pub(super) fn comparison(phase: Phase, view: &View<'_>, host: &str) -> Option<Step> {
     let to = *view.stack.ingress.first()?;
     let may_change = match view.cluster.ingress {
         Some(active) => active.is_some_and(|from| from != to),
@@ -55,11 +55,11 @@ pub(super) fn comparison(phase: &Phase, view: &View<'_>, host: &str) -> Option<S
     let what = format!("compare the responses of {}", name(to));
     let reason = "traffic switches to it only if it responds like the current controller";
     let action = Action::Ingress(Change::Compare(to));
-    Some(Step::new(phase.name, host, what, reason, action).alone())
+    Some(Step::new(phase, host, what, reason, action).alone())
 }
 
 /// Controllers that the cluster still has and the file does not want.
-pub(super) fn removals(phase: &Phase, view: &View<'_>, host: &str) -> Vec<Step> {
+pub(super) fn removals(phase: Phase, view: &View<'_>, host: &str) -> Vec<Step> {
     let wanted = match view.spec.components.ingress {
         Ingress::Only(it) => vec![it],
         _ => view.stack.ingress.clone(),
@@ -73,7 +73,7 @@ pub(super) fn removals(phase: &Phase, view: &View<'_>, host: &str) -> Vec<Step> 
         let action = Action::RemoveManifest(manifest);
         Some(
             Step::new(
-                phase.name,
+                phase,
                 host,
                 what,
                 "the cluster file selects another ingress controller",

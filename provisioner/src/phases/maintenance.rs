@@ -15,8 +15,6 @@ use crate::model::render::{self, platform, registrar};
 use crate::model::target::Remedy;
 use crate::model::untrusted;
 
-const PHASE: Phase = Phase::named("maintenance", &[]);
-
 /// The command runs in a unit of its own, so that a lost connection does not interrupt the package manager.
 const UNIT: &str = "gatehouse-maintenance.service";
 
@@ -102,20 +100,21 @@ fn steps(view: &View<'_>, seen: &Seen<'_>, reason: &str, always_reboots: bool) -
         always_reboots,
         units,
     });
-    let mut steps = Vec::from_iter(drains.then(|| nodes::leaving_step(&PHASE, view, name, reason)));
+    let mut steps =
+        Vec::from_iter(drains.then(|| nodes::leaving_step(Phase::Maintenance, view, name, reason)));
     steps.push(
-        Step::new(PHASE.name, name, what, reason, action)
+        Step::new(Phase::Maintenance, name, what, reason, action)
             .interrupting("everything on the host while it reboots"),
     );
     if drains || is_drained(view, seen) {
-        steps.push(nodes::return_step(&PHASE, name));
+        steps.push(nodes::return_step(Phase::Maintenance, name));
     } else if view.runs_pods(seen.role) {
         for (what, change) in [
             ("wait until its pods are ready", nodes::Change::Settle),
             ("wait for its ingress pod", nodes::Change::Serve),
         ] {
             steps.push(Step::new(
-                PHASE.name,
+                Phase::Maintenance,
                 name,
                 what,
                 "no other worker can take its pods",

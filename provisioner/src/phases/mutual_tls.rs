@@ -71,7 +71,7 @@ fn workers(spec: &ClusterSpec) -> impl Iterator<Item = &Host> {
 }
 
 /// Records the current stage on every master, before any registrar announces it.
-pub(super) fn plan_record(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_record(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let decision = &view.mutual_tls;
     if decision.recorded.is_none() && decision.now.stage == Stage::Off {
         return;
@@ -97,7 +97,7 @@ pub(crate) fn serving<'a>(view: &View<'a>) -> Vec<&'a Host> {
 }
 
 /// Catches a mistyped address of a router behind NAT, which preflight cannot.
-pub(super) fn plan_probe(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_probe(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     if let Some(master) = view.masters().next()
         && view.mutual_tls.now.stage.is_announced()
         && !view.is_api_unknown()
@@ -110,7 +110,7 @@ pub(super) fn plan_probe(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             "an address has left `routers`",
         );
         plan.steps
-            .push(Step::new(phase.name, &master.host.name, what, reason, action).alone());
+            .push(Step::new(phase, &master.host.name, what, reason, action).alone());
     }
 }
 
@@ -123,7 +123,7 @@ pub(super) fn probe(site: &Site<'_>, master: &str, names: &[String]) -> Result<(
     Ok(())
 }
 
-pub(super) fn plan_advance(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_advance(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let now = &view.mutual_tls.now;
     let (Some(stage), Some(master)) = (view.mutual_tls.next, view.masters().next()) else {
         return;
@@ -157,7 +157,7 @@ pub(super) fn plan_advance(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         },
     ));
     plan.steps
-        .push(Step::new(phase.name, &master.host.name, what, reason, action).alone());
+        .push(Step::new(phase, &master.host.name, what, reason, action).alone());
 }
 
 /// Records the next stage, once it can break no request.

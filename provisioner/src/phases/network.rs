@@ -9,7 +9,7 @@ use super::{Phase, etcd};
 use crate::model::plan::{Action, Plan, Step, View};
 use crate::model::render::flannel;
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let wanted = flannel::network(view.spec);
     if let Some(first) = view.masters().next()
         && view.cluster.etcd.network.as_deref() != Some(&wanted)
@@ -52,7 +52,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     {
         for (host, reason) in peers::outdated(&view.hosts, leases) {
             let action = Action::Restart(flannel::UNIT);
-            let step = Step::new(phase.name, host, "restart flannel", &reason, action);
+            let step = Step::new(phase, host, "restart flannel", &reason, action);
             plan.steps.push(step.alone());
         }
     }

@@ -54,7 +54,7 @@ pub(crate) fn problem(view: &View<'_>) -> Option<Problem> {
 }
 
 /// The steps before those of the workers, which install the daemon.
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     addons::plan_manifests(phase, view, plan, |it| it.name == MANIFEST);
     for seen in view
         .workers()
@@ -62,7 +62,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     {
         let action = Action::Component(Box::new(removal()), Change::default());
         plan.steps.push(Step::new(
-            phase.name,
+            phase,
             &seen.host.name,
             "stop enforcing NetworkPolicies",
             "the cluster file switches them off",

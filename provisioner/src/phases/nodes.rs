@@ -61,7 +61,7 @@ fn lost_with(view: &View<'_>, node: &str, moved: &[String]) -> String {
 }
 
 /// Deletes the nodes that restored data has and the file does not. It precedes the add-ons, whose rollouts would wait for them.
-pub(super) fn plan_unlisted(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_unlisted(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(first) = view.masters().next().filter(|_| view.deletes_unlisted) else {
         return;
     };
@@ -75,7 +75,7 @@ pub(super) fn plan_unlisted(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             "they are not in the cluster file",
         );
         let action = Action::Node(Change::DeleteUnlisted);
-        let step = Step::new(phase.name, &first.host.name, what, reason, action);
+        let step = Step::new(phase, &first.host.name, what, reason, action);
         plan.steps.push(step.alone().interrupting(
             "their pods, if they are still running, and deletes their local volumes",
         ));
@@ -87,7 +87,7 @@ fn is_unlisted(spec: &ClusterSpec, node: &str) -> bool {
 }
 
 /// Adds a wait for every worker that is not ready.
-pub(super) fn plan_ready(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_ready(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.workers() {
         let name = &seen.host.name;
         let reason = match view.cluster.node(name) {
@@ -101,12 +101,12 @@ pub(super) fn plan_ready(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let what = "wait until the node is ready";
         let action = Action::Node(Change::Ready);
         plan.steps
-            .push(Step::new(phase.name, name, what, reason, action));
+            .push(Step::new(phase, name, what, reason, action));
     }
 }
 
 /// kubelet registers its node only when it starts, so a deleted Node needs a restart.
-fn registration(phase: &Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
+fn registration(phase: Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
     const UNIT: &str = "kubelet.service";
     let name = &seen.host.name;
     let restarts = plan
@@ -115,28 +115,28 @@ fn registration(phase: &Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
         .any(|it| it.host == *name && workers::restarts_kubelet(it));
     let (what, reason) = ("restart kubelet", "its Node does not exist");
     (seen.facts.is_active(UNIT) && !restarts)
-        .then(|| Step::new(phase.name, name, what, reason, Action::Restart(UNIT)))
+        .then(|| Step::new(phase, name, what, reason, Action::Restart(UNIT)))
 }
 
 /// Its pods go elsewhere for a while, if there is an elsewhere.
-pub(super) fn leaving_step(phase: &Phase, view: &View<'_>, host: &str, reason: &str) -> Step {
+pub(super) fn leaving_step(phase: Phase, view: &View<'_>, host: &str, reason: &str) -> Step {
     let what = "cordon and drain the node";
-    Step::new(phase.name, host, what, reason, Action::Node(Change::Vacate))
+    Step::new(phase, host, what, reason, Action::Node(Change::Vacate))
         .interrupting(&losses::of_drain(view.cluster.pods.as_deref(), host))
 }
 
 /// It takes pods again.
-pub(super) fn return_step(phase: &Phase, host: &str) -> Step {
+pub(super) fn return_step(phase: Phase, host: &str) -> Step {
     let (what, reason) = ("uncordon the node", "it was drained");
-    Step::new(phase.name, host, what, reason, Action::Node(Change::Return))
+    Step::new(phase, host, what, reason, Action::Node(Change::Return))
 }
 
-pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_departures(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let reason = &format!("it is not in the {} file", view.target.noun());
     let placements = placement::departures(view);
     for record in &view.leaving {
         let name = &record.name;
-        let step = |what: &str, action| Step::new(phase.name, name, what, reason, action).alone();
+        let step = |what: &str, action| Step::new(phase, name, what, reason, action).alone();
         let abandoned = view.abandoned.contains(name);
         if view.runs_pods(record.role) {
             let placement = &placements[name];

@@ -13,7 +13,7 @@ use crate::model::state::isolation::{peers, tunnel};
 use crate::model::state::records;
 
 /// Empty if no master has the list of hosts, or the cluster file may be wrong about the peers.
-pub(crate) fn plan(phase: &Phase, view: &View<'_>) -> Plan {
+pub(crate) fn plan(phase: Phase, view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     if is_file_plausible(view) {
         let mut members = view.clone();
@@ -48,7 +48,7 @@ fn stays(view: &View<'_>, peer: &Peer) -> bool {
     is_member && !is_gone
 }
 
-fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan_hosts(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let known = wireguard::known_keys(view);
     for seen in view
         .inspected()
@@ -68,7 +68,7 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             });
             let (what, reason) = ("distribute public keys", "a host's key is new");
             plan.steps
-                .push(Step::new(phase.name, &seen.host.name, what, reason, action));
+                .push(Step::new(phase, &seen.host.name, what, reason, action));
         }
     }
 }

@@ -17,12 +17,13 @@ use config::cluster::Host;
 use config::platform::FILES;
 
 pub(crate) use self::broker::{FLEET, fleet_query, report, wait_for_rollouts};
-use super::{CLOSING, Phase, authorities, bundle, etcd, guard, nodes, record};
+use super::{Phase, authorities, bundle, etcd, guard, nodes, record};
 use crate::backup::platform as archive;
 use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::action::PlatformChange as Change;
 use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::render;
 use crate::model::render::etcd::etcdctl;
 use crate::model::render::platform::broker::SSH_KEY;
 use crate::model::render::platform::{
@@ -93,15 +94,15 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
             ..Plan::default()
         },
     };
-    record::plan_arrivals(&Phase::named("record", &[]), view, &mut it.plan);
-    it.record("record", |_| {});
-    bundle::plan(&Phase::named("bundle", &[]), view, &mut it.plan);
+    record::plan_arrivals(Phase::Inventory, view, &mut it.plan);
+    it.record(Phase::Inventory, |_| {});
+    bundle::plan(Phase::Bundle, view, &mut it.plan);
     let first = it.plan.steps.len();
     it.returning_hosts();
     it.guards();
     it.keys();
     if it.platform().has_etcd {
-        etcd::plan(&Phase::named("etcd", &["etcd"]), view, &mut it.plan);
+        etcd::plan(Phase::Etcd, view, &mut it.plan);
         if etcd::is_asleep(view) {
             return Plan {
                 is_partial: true,
@@ -110,7 +111,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
         }
         it.router_user();
     }
-    it.everywhere(&Phase::named("setup", &["tools", "certificates"]));
+    it.everywhere(Phase::Setup);
     it.store();
     it.routers();
     it.brokers();
@@ -120,7 +121,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     it.departures();
     it.revoke_ssh_keys();
     if let Some(applied) = view.extras.applied.clone() {
-        it.record(CLOSING, |it| (it.fields, it.edits) = applied);
+        it.record(Phase::Cleanup, |it| (it.fields, it.edits) = applied);
     }
     // Last, because a host that the operator cannot log in to either ends the run.
     it.reinstalled_hosts();
@@ -146,21 +147,31 @@ impl Planner<'_> {
             .expect("the view is of a platform")
     }
 
-    fn everywhere(&mut self, phase: &Phase) {
+    fn everywhere(&mut self, phase: Phase) {
         for seen in &self.view.hosts {
             self.plan.components(phase, &self.view, seen);
         }
     }
 
-    fn record(&mut self, name: &'static str, change: impl FnOnce(&mut Record)) {
+    /// Updates one component on every host, apart from the phase's own [parts](Phase::parts).
+    fn component_everywhere(&mut self, phase: Phase, name: &str) {
+        for seen in &self.view.hosts {
+            for component in render::components_named(&self.view.context(seen), |part| part == name)
+            {
+                self.plan.component(phase, &self.view, seen, component);
+            }
+        }
+    }
+
+    fn record(&mut self, phase: Phase, change: impl FnOnce(&mut Record)) {
         if let Some(platform) = &mut self.view.platform {
             platform.record.change(change);
         }
-        self.everywhere(&Phase::named(name, &["platform record"]));
+        self.component_everywhere(phase, "platform record");
     }
 
     /// Adds a step on a broker's host.
-    fn step(&mut self, phase: &'static str, what: &str, reason: &str, change: Change) {
+    fn step(&mut self, phase: Phase, what: &str, reason: &str, change: Change) {
         self.plan.steps.push(Step::new(
             phase,
             &self.platform().broker.name,
@@ -170,7 +181,7 @@ impl Planner<'_> {
         ));
     }
 
-    fn stop_broker(&mut self, phase: &'static str, host: &str, reason: &str) {
+    fn stop_broker(&mut self, phase: Phase, host: &str, reason: &str) {
         self.plan.steps.push(
             Step::new(
                 phase,
@@ -190,7 +201,7 @@ impl Planner<'_> {
             if absent.contains(&seen.host.name) && seen.facts.has_own(BROKER_UNIT) {
                 let (what, reason) = ("stop its broker", "it may have outdated secrets");
                 let step = Step::new(
-                    "guard",
+                    Phase::NodeGuard,
                     &seen.host.name,
                     what,
                     reason,
@@ -216,16 +227,12 @@ impl Planner<'_> {
                 "add the routers' etcd user",
                 "they must not reach the broker's records",
             );
-            self.step("etcd", what, reason, Change::AddRouterUser);
+            self.step(Phase::Etcd, what, reason, Change::AddRouterUser);
         }
     }
 
     fn guards(&mut self) {
-        guard::plan_arrivals(
-            &Phase::named("guard", &["nodeguard"]),
-            &self.view,
-            &mut self.plan,
-        );
+        guard::plan_arrivals(Phase::NodeGuard, &self.view, &mut self.plan);
     }
 
     fn keys(&mut self) {
@@ -236,12 +243,8 @@ impl Planner<'_> {
             }
         }
         for seen in self.view.masters() {
-            self.plan.component(
-                &Phase::named("authorities", &[]),
-                &self.view,
-                seen,
-                component.clone(),
-            );
+            self.plan
+                .component(Phase::Pki, &self.view, seen, component.clone());
         }
     }
 
@@ -260,7 +263,7 @@ impl Planner<'_> {
             .filter(|_| !record.has_broker())
         {
             self.step(
-                "store",
+                Phase::Store,
                 "unpack the backup",
                 "no host has the broker's data",
                 Change::Unpack(backup),
@@ -277,14 +280,14 @@ impl Planner<'_> {
             .or(record.store)
         {
             None if record.is_restoring => self.step(
-                "store",
+                Phase::Store,
                 "restore the route registry",
                 "its store is new",
                 Change::RestoreRegistry,
             ),
             Some(Store::Embedded(host)) if has_etcd => {
                 self.stop_broker(
-                    "store",
+                    Phase::Store,
                     &host,
                     "the route registry must not change while it is copied",
                 );
@@ -293,7 +296,7 @@ impl Planner<'_> {
                     "several routers share it",
                 );
                 self.plan.steps.push(Step::new(
-                    "store",
+                    Phase::Store,
                     &host,
                     what,
                     reason,
@@ -302,7 +305,7 @@ impl Planner<'_> {
             }
             _ => {}
         }
-        self.record("store", |it| {
+        self.record(Phase::Store, |it| {
             it.store = Some(if has_etcd {
                 Store::Etcd
             } else {
@@ -318,8 +321,7 @@ impl Planner<'_> {
         hosts.sort_by_key(|it| !it.facts.has_own(ROUTER_UNIT));
         for seen in &hosts {
             let first = self.plan.steps.len();
-            self.plan
-                .components(&Phase::named("routers", &["router"]), &self.view, seen);
+            self.plan.components(Phase::Routers, &self.view, seen);
             if let Some(Step {
                 action: Action::Component(_, change),
                 interrupts,
@@ -337,7 +339,7 @@ impl Planner<'_> {
         for account in self.view.extras.unbind.clone() {
             let what = format!("revoke the bindings of {account}");
             self.step(
-                "broker",
+                Phase::Broker,
                 &what,
                 "they were made with its old password",
                 Change::Unbind(account),
@@ -349,7 +351,6 @@ impl Planner<'_> {
     }
 
     fn admission(&mut self) {
-        const NAME: &str = "clusters";
         let platform = self.platform();
         let rotation = &platform.record.rotation;
         let has_new_routers = platform.record.routers != platform.router_addresses();
@@ -368,9 +369,9 @@ impl Planner<'_> {
                     "the route registry's are being replaced",
                 ),
             };
-            self.step(NAME, what, reason, change);
+            self.step(Phase::Clusters, what, reason, change);
         }
-        self.record(NAME, |it| {
+        self.record(Phase::Clusters, |it| {
             (it.routers, it.is_restoring) = (platform.router_addresses(), false);
             it.rotation.clusters_ca_serial = it.rotation.ca_serial;
         });
@@ -389,7 +390,7 @@ impl Planner<'_> {
         };
         for host in Vec::from_iter(self.view.hosts_to_reset().into_iter().filter(is_router)) {
             let step = Step::new(
-                "departures",
+                Phase::HostRemoval,
                 &host.name,
                 "drain its router",
                 "it is not in the platform file",
@@ -399,12 +400,8 @@ impl Planner<'_> {
                 step.interrupting("clients that still use its address: remove that from DNS first"),
             );
         }
-        nodes::plan_departures(&Phase::named("departures", &[]), &self.view, &mut self.plan);
-        guard::plan_departures(
-            &Phase::named(CLOSING, &["nodeguard"]),
-            &self.view,
-            &mut self.plan,
-        );
+        nodes::plan_departures(Phase::HostRemoval, &self.view, &mut self.plan);
+        guard::plan_departures(Phase::Cleanup, &self.view, &mut self.plan);
     }
 }
 

@@ -144,7 +144,7 @@ pub(crate) fn changed(view: &View<'_>) -> Vec<Changed> {
 }
 
 /// Everybody who is or was there.
-pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_arrivals(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let text = serde_json::to_string(&view.identity).expect("an identity is plain text");
     let name = match view.platform {
         Some(_) => "platform identity",
@@ -167,11 +167,11 @@ pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 /// Only who stays. `after`: the view once the others have gone.
-pub(super) fn plan_departures(phase: &Phase, after: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_departures(phase: Phase, after: &View<'_>, plan: &mut Plan) {
     note(phase, after, plan, &after.moving);
 }
 
-fn note(phase: &Phase, view: &View<'_>, plan: &mut Plan, besides: &[Record]) {
+fn note(phase: Phase, view: &View<'_>, plan: &mut Plan, besides: &[Record]) {
     let text = list(view, besides);
     for seen in view.masters() {
         plan.component(phase, view, seen, component("list of hosts", path(), &text));

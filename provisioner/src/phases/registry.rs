@@ -51,7 +51,7 @@ pub(crate) fn instances(edge: &Edge, tenant: &str) -> Result<Vec<Instance>> {
     edge.ask(async |client| client.instances(Some(tenant)).await)
 }
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     mutual_tls::plan_record(phase, view, plan);
     let Some(held) = &view.registry else {
         return;
@@ -92,7 +92,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             let (what, reason) = ("wait for its ingress pod", "routers are about to use it");
             let action = Action::Node(nodes::Change::Serve);
             plan.steps
-                .push(Step::new(phase.name, &seen.host.name, what, reason, action));
+                .push(Step::new(phase, &seen.host.name, what, reason, action));
         }
         let first = plan.steps.len();
         plan.components(phase, view, seen);
@@ -139,7 +139,7 @@ fn restarts_relay(step: &Step) -> bool {
 }
 
 fn plan_load_balancer(
-    phase: &Phase,
+    phase: Phase,
     view: &View<'_>,
     held: &Held,
     seen: &Seen<'_>,
@@ -151,7 +151,7 @@ fn plan_load_balancer(
             if seen.facts.runs_own(unit) {
                 let reason = "LoadBalancer Services need the routers' TCP ports and mutual TLS";
                 plan.steps.push(Step::new(
-                    phase.name,
+                    phase,
                     host,
                     format!("stop {unit}"),
                     reason,
@@ -169,7 +169,7 @@ fn plan_load_balancer(
 }
 
 /// Names no longer lead to who has gone.
-pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, after: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_departures(phase: Phase, view: &View<'_>, after: &View<'_>, plan: &mut Plan) {
     let Some(held) = &view.registry else {
         return;
     };
@@ -181,13 +181,13 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, after: &View<'_>, 
     }
 }
 
-fn revocation(phase: &Phase, host: &str) -> Step {
+fn revocation(phase: Phase, host: &str) -> Step {
     let (what, reason) = ("revoke its tokens", "the host was removed");
     step(phase, host, what, reason, Change::Forget)
 }
 
 /// Whoever leaves or moves still announces where it was: that address goes in the end.
-fn lease(phase: &Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
+fn lease(phase: Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
     let hosts = view.spec.hosts().map(|(role, host)| (role, host.address));
     let besides = view.former_hosts();
     let hosts: Vec<_> = hosts
@@ -260,8 +260,8 @@ fn authorities_due(held: &Held, seen: &Seen<'_>) -> Option<&'static str> {
     }
 }
 
-fn step(phase: &Phase, host: &str, what: &str, reason: &str, change: Change) -> Step {
-    Step::new(phase.name, host, what, reason, Action::Registry(change)).alone()
+fn step(phase: Phase, host: &str, what: &str, reason: &str, change: Change) -> Step {
+    Step::new(phase, host, what, reason, Action::Registry(change)).alone()
 }
 
 /// Does what [`plan`] found.

@@ -28,7 +28,7 @@ pub(crate) fn path() -> String {
     format!("{}/size", layout::STATE)
 }
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let others = view.workers().count() > 1;
     let mut hosts: Vec<&Seen<'_>> = view.hosts.iter().collect();
     // Whoever leads etcd is the last master.
@@ -42,7 +42,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         if changes && is_resized {
             let (size, reason) = (seen.host.size, "its size changed in the cluster file");
             let resize = Step::new(
-                phase.name,
+                phase,
                 name,
                 format!("resize to {size}"),
                 reason,

@@ -22,14 +22,14 @@ const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// The steps before a worker's Node is deleted.
 pub(super) fn departure(
-    phase: &Phase,
+    phase: Phase,
     view: &View<'_>,
     host: &str,
     placement: &Placement,
 ) -> Vec<Step> {
     let step = |what: String, transfers: &[Transfer], change| Step {
         reasons: transfers.iter().map(Transfer::amount).collect(),
-        ..Step::new(phase.name, host, what, "", Action::Volume(change)).alone()
+        ..Step::new(phase, host, what, "", Action::Volume(change)).alone()
     };
     if view.abandoned.contains(host) {
         let all = placement.groups.concat();
@@ -71,7 +71,7 @@ pub(super) fn departure(
         ));
         steps.push(
             Step::new(
-                phase.name,
+                phase,
                 host,
                 "check that no volume is left",
                 "a claim may be newer than this plan",
@@ -131,7 +131,7 @@ pub(crate) fn unsuited(pod: &str) -> String {
     )
 }
 
-pub(super) fn plan_repairs(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_repairs(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(master) = view.masters().next() else {
         return;
     };
@@ -157,7 +157,7 @@ pub(super) fn plan_repairs(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         };
         plan.steps.push(
             Step::new(
-                phase.name,
+                phase,
                 &master.host.name,
                 what,
                 reason,

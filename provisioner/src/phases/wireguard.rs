@@ -20,12 +20,12 @@ use crate::model::state::isolation::{keys, tunnel};
 /// WireGuard repeats a handshake every 5 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let step = |turn, seen: &Seen<'_>, what, reason, change| Step {
         turn,
         despite_skip: view.sick.iter().any(|it| it.host == seen.host),
         ..Step::new(
-            phase.name,
+            phase,
             &seen.host.name,
             what,
             reason,
@@ -79,7 +79,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 /// Brings the stage and the peers up to date.
-pub(super) fn plan_settings(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_settings(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in &view.hosts {
         let Some(component) = wireguard::component(&view.context(seen)) else {
             return;

@@ -24,13 +24,13 @@ pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Call> {
     .into()
 }
 
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     network_policy::plan(phase, view, plan);
     plan_hosts(phase, view, plan);
     network_policy::announce(view, plan);
 }
 
-fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan_hosts(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     nodes::plan_unlisted(phase, view, plan);
     let node = |seen: &&Seen<'_>| {
         let node = view.cluster.node(&seen.host.name);
@@ -63,10 +63,7 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         if is_drained {
             let moves = network::take_move(view, host, plan);
             first -= moves.len();
-            let moves = moves.into_iter().map(|step| Step {
-                phase: phase.name,
-                ..step
-            });
+            let moves = moves.into_iter().map(|step| step.moved_to(phase));
             plan.steps.splice(first..first, moves);
         }
         if let Some(reason) = reason.filter(|_| !node.vacated) {
@@ -82,7 +79,7 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             );
             let action = Action::Node(nodes::Change::Settle);
             plan.steps
-                .push(Step::new(phase.name, host, what, reason, action));
+                .push(Step::new(phase, host, what, reason, action));
         }
         let at_once = view.spec.eviction.max_unavailable;
         let turn = 1 + turns / at_once;
@@ -100,7 +97,7 @@ fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 
 /// Restores what components' commands made: the runtime's pinned images, and the ingress's copy of its certificate. While a
 /// component's files change, its own step does that.
-fn plan_repairs(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
+fn plan_repairs(phase: Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
     let context = view.context(seen);
     let images = seen
         .facts
@@ -122,13 +119,8 @@ fn plan_repairs(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan
         if difference::of(&repair, seen.facts, &view.known).is_none() {
             let what = format!("repair {}", repair.name);
             let action = Action::Component(Box::new(repair), Change::default());
-            plan.steps.push(Step::new(
-                phase.name,
-                &seen.host.name,
-                what,
-                &reason,
-                action,
-            ));
+            plan.steps
+                .push(Step::new(phase, &seen.host.name, what, &reason, action));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The order of the phases, the facts that they need, and the plan that they make together. Pure.
+//! The facts that the phases need, and the plan that they make together. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,50 +11,10 @@ use crate::model::plan::{Phase, Plan, View, isolation};
 use crate::model::render::{self, Context, backup, nodeguard, registrar};
 use crate::model::state;
 use crate::phases::{
-    CLOSING, addons, authorities, bundle, control_plane, etcd, guard, network, network_policy,
-    nodes, record, registry, sizes, wireguard, workers,
+    addons, authorities, bundle, control_plane, etcd, guard, network, network_policy, nodes,
+    record, registry, sizes, wireguard, workers,
 };
 use crate::planning::preflight;
-
-/// Phases that are planned from the cluster's nodes and objects, and wait while those are unknown. So do those of add-ons.
-const NEED_THE_API: [&str; 5] = ["workers", "add-ons", "sizes", "departures", CLOSING];
-
-/// The phases before those of add-ons, in their order.
-#[rustfmt::skip]
-const BEFORE_ADD_ONS: &[Phase] = &[
-    Phase { name: "record", about: "record the cluster's identity on each host, and the host list on the masters", parts: &[], plan: record::plan_arrivals },
-    Phase { name: "bundle", about: "upload binaries and images to the hosts", parts: &[], plan: bundle::plan },
-    Phase { name: "guard", about: "allow new hosts in the existing node guards, then install theirs", parts: &["nodeguard"], plan: guard::plan_arrivals },
-    Phase { name: "wireguard", about: "encrypt the traffic between the hosts", parts: &[], plan: wireguard::plan },
-    Phase { name: "authorities", about: "distribute the CAs and keys to the masters", parts: &[], plan: authorities::plan },
-    Phase { name: "etcd", about: "add and update members, one at a time", parts: &["etcd"], plan: etcd::plan },
-    Phase { name: "network", about: "set up the pod network with flannel", parts: &["masters-etcd", "flannel"], plan: network::plan },
-    Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["egress-proxy", "oidc-relay", "kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "ingress-guard", "backup"], plan: control_plane::plan },
-    Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "ingress-certificate", "network-policy", "kubelet", "kube-proxy", "storage"], plan: workers::plan },
-    Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &["gateway"], plan: addons::plan },
-];
-
-/// The phases after them.
-#[rustfmt::skip]
-const AFTER_ADD_ONS: &[Phase] = &[
-    Phase { name: "registry", about: "lease the cluster's names and announce its routes", parts: &["tcp-relay", "load-balancer", "registrar"], plan: registry::plan },
-    Phase { name: "sizes", about: "resize hosts, one at a time", parts: &[], plan: sizes::plan },
-    Phase { name: "departures", about: "drain, remove and reset hosts that are no longer in the cluster file", parts: &[], plan: nodes::plan_departures },
-    Phase { name: CLOSING, about: "delete removed hosts from the node guards, the route registry and the host list", parts: &["nodeguard"], plan: guard::plan_departures },
-];
-
-/// All phases, in their order.
-pub(crate) fn phases() -> impl Iterator<Item = &'static Phase> {
-    let of_addons = crate::installers::ALL.iter().map(|it| &it.phase);
-    BEFORE_ADD_ONS.iter().chain(of_addons).chain(AFTER_ADD_ONS)
-}
-
-fn needs_the_api(phase: &Phase) -> bool {
-    NEED_THE_API.contains(&phase.name)
-        || crate::installers::ALL
-            .iter()
-            .any(|it| it.phase.name == phase.name)
-}
 
 /// The plan for what is seen.
 #[must_use]
@@ -68,36 +28,65 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
         ..Plan::default()
     };
     let mut awaits_wireguard = false;
-    for phase in phases() {
+    for &phase in Phase::OF_CLUSTER {
         if awaits_wireguard {
             plan.defer("WireGuard is switched", |plan| {
-                (phase.plan)(phase, view, plan)
+                plan_phase(phase, view, plan)
             });
             continue;
         }
         // Its stages come first: they may be what makes the hosts reach each other again.
-        awaits_wireguard = phase.name == "wireguard" && isolation::is_between_stages(view);
+        awaits_wireguard = phase == Phase::WireGuard && isolation::is_between_stages(view);
         plan.is_partial |= awaits_wireguard;
-        if is_api_unknown && needs_the_api(phase) {
+        if is_api_unknown && phase.needs_api_server() {
             plan.defer("an API server responds", |plan| {
-                (phase.plan)(phase, view, plan)
+                plan_phase(phase, view, plan)
             });
             continue;
         }
-        (phase.plan)(phase, view, &mut plan);
+        plan_phase(phase, view, &mut plan);
         // What etcd's members know decides everything else. They are woken first, and then looked at again.
-        if phase.name == "etcd" && etcd::is_asleep(view) {
+        if phase == Phase::Etcd && etcd::is_asleep(view) {
             break;
         }
     }
-    etcd::plan_snapshot(view, &Vec::from_iter(phases()), &mut plan);
+    etcd::plan_snapshot(view, &mut plan);
     plan
+}
+
+/// Adds the steps of one phase of a cluster.
+fn plan_phase(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+    match phase {
+        Phase::Inventory => record::plan_arrivals(phase, view, plan),
+        Phase::Bundle => bundle::plan(phase, view, plan),
+        Phase::NodeGuard => guard::plan_arrivals(phase, view, plan),
+        Phase::WireGuard => wireguard::plan(phase, view, plan),
+        Phase::Pki => authorities::plan(phase, view, plan),
+        Phase::Etcd => etcd::plan(phase, view, plan),
+        Phase::Network => network::plan(phase, view, plan),
+        Phase::ControlPlane => control_plane::plan(phase, view, plan),
+        Phase::Workers => workers::plan(phase, view, plan),
+        Phase::AddOns => addons::plan(phase, view, plan),
+        Phase::Mesh => crate::installers::plan(phase, view, plan),
+        Phase::Registry => registry::plan(phase, view, plan),
+        Phase::Resize => sizes::plan(phase, view, plan),
+        Phase::HostRemoval => nodes::plan_departures(phase, view, plan),
+        Phase::Cleanup => guard::plan_departures(phase, view, plan),
+        // These phases are not part of a cluster's `apply`.
+        Phase::Setup
+        | Phase::Store
+        | Phase::Routers
+        | Phase::Broker
+        | Phase::Backups
+        | Phase::Secrets
+        | Phase::Clusters
+        | Phase::Maintenance => {}
+    }
 }
 
 /// What may run of the guards' phase while a host blocks the [`plan`].
 pub(crate) fn peer_lists(view: &View<'_>) -> Plan {
-    let phase = phases().find(|it| it.name == "guard");
-    crate::phases::peer_lists::plan(phase.expect("it is listed above"), view)
+    crate::phases::peer_lists::plan(Phase::NodeGuard, view)
 }
 
 impl Plan {
@@ -105,8 +94,7 @@ impl Plan {
     #[must_use]
     pub fn with_deferred(mut self) -> Self {
         self.steps.append(&mut self.deferred);
-        self.steps
-            .sort_by_key(|step| phases().position(|it| it.name == step.phase));
+        self.steps.sort_by_key(|step| step.phase_id.position());
         self
     }
 }

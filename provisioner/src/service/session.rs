@@ -7,6 +7,7 @@ use broker::model::failure::Failure;
 
 use super::causes::Causes;
 use super::{Provisioner, Workspace};
+use crate::model::plan::Phase;
 use crate::operations::{self, Client, Environment, Error, Event, Proposal, RemovalGate};
 
 pub(super) struct Session<'a> {
@@ -99,7 +100,7 @@ impl<'a> Session<'a> {
 
 #[derive(Default)]
 struct Progress {
-    phase: String,
+    phase: Option<Phase>,
     causes: Causes,
 }
 
@@ -109,13 +110,16 @@ impl Progress {
         self.causes.note(event);
         match *event {
             Event::StepStarted {
-                phase,
+                step,
                 number,
                 total,
                 ..
-            } if phase != self.phase => {
-                phase.clone_into(&mut self.phase);
-                Some(format!("{} (step {number} of {total})", activity(phase)))
+            } if self.phase != Some(step.phase_id) => {
+                self.phase = Some(step.phase_id);
+                Some(format!(
+                    "{} (step {number} of {total})",
+                    activity(step.phase_id)
+                ))
             }
             _ => None,
         }
@@ -123,24 +127,24 @@ impl Progress {
 }
 
 /// A phase in words for a tenant, who has never seen a plan.
-fn activity(phase: &str) -> &str {
+fn activity(phase: Phase) -> &'static str {
     match phase {
-        "inventory" => "recording the hosts",
-        "bundle" => "uploading software",
-        "node guard" => "isolating the hosts",
-        "wireguard" => "encrypting the network",
-        "pki" => "distributing certificates",
-        "etcd" => "setting up etcd",
-        "network" => "setting up the pod network",
-        "control plane" => "setting up the control plane",
-        "workers" => "setting up the workers",
-        "add-ons" => "installing add-ons",
-        "mesh" => "installing the service mesh",
-        "registry" => "publishing routes",
-        "resize" => "applying host sizes",
-        "host removal" => "removing hosts",
-        "cleanup" => "cleaning up",
-        other => other,
+        Phase::Inventory => "recording the hosts",
+        Phase::Bundle => "uploading software",
+        Phase::NodeGuard => "isolating the hosts",
+        Phase::WireGuard => "encrypting the network",
+        Phase::Pki => "distributing certificates",
+        Phase::Etcd => "setting up etcd",
+        Phase::Network => "setting up the pod network",
+        Phase::ControlPlane => "setting up the control plane",
+        Phase::Workers => "setting up the workers",
+        Phase::AddOns => "installing add-ons",
+        Phase::Mesh => "installing the service mesh",
+        Phase::Registry => "publishing routes",
+        Phase::Resize => "applying host sizes",
+        Phase::HostRemoval => "removing hosts",
+        Phase::Cleanup => "cleaning up",
+        other => other.display_name(),
     }
 }
 
@@ -172,13 +176,12 @@ fn log(cluster: &str, event: &Event<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::model::plan::names::standard;
-    use crate::planning::planner::phases;
+    use super::Phase;
 
     #[test]
     fn every_phase_has_words_for_a_tenant() {
-        for name in phases().map(|it| standard(it.name)) {
-            assert_ne!(super::activity(name), name);
+        for &phase in Phase::OF_CLUSTER {
+            assert_ne!(super::activity(phase), phase.display_name());
         }
     }
 }

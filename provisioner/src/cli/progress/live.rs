@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use indicatif::{MultiProgress, ProgressBar, ProgressState, ProgressStyle};
 
 use crate::host::environment::CancelToken;
-use crate::model::plan::{Plan, Step, names};
+use crate::model::plan::{Phase, Plan, Step};
 use crate::model::untrusted;
-use crate::planning::planner;
 
 /// How often what moves is drawn anew.
 const TICK: Duration = Duration::from_millis(100);
@@ -42,9 +41,9 @@ struct Board {
     /// The line of the whole; there is one while a plan is carried out.
     head: Option<ProgressBar>,
     /// Phases of the plan that have something to do, in their order.
-    phases: Vec<&'static str>,
+    phases: Vec<Phase>,
     /// The one that finished steps were last shown of.
-    shown: &'static str,
+    shown: Option<Phase>,
     /// Columns for names of hosts.
     width: usize,
     hosts: BTreeMap<String, Line>,
@@ -78,9 +77,9 @@ impl Live {
         let mut board = self.lock();
         let names = plan.steps.iter().map(|step| step.host.chars().count());
         board.width = names.max().unwrap_or_default().min(WIDEST_HOST);
-        board.phases = plan.steps.iter().map(|step| step.phase).collect();
+        board.phases = plan.steps.iter().map(|step| step.phase_id).collect();
         board.phases.dedup();
-        board.shown = "";
+        board.shown = None;
         let count = u64::try_from(plan.steps.len()).unwrap_or(u64::MAX);
         let head = self.all.insert(0, ProgressBar::new(count));
         head.set_style(self.head());
@@ -101,13 +100,13 @@ impl Live {
 
     pub(super) fn begins(&self, step: &Step) {
         let board = &mut *self.lock();
-        let place = board.phases.iter().position(|it| *it == step.phase);
+        let place = board.phases.iter().position(|it| *it == step.phase_id);
         if let (Some(head), Some(place)) = (&board.head, place) {
             let phase = format!(
                 "phase {} of {}: {}",
                 place + 1,
                 board.phases.len(),
-                names::standard(step.phase)
+                step.phase_id.display_name()
             );
             if head.prefix() != phase {
                 head.set_prefix(phase);
@@ -151,11 +150,10 @@ impl Live {
 
     pub(super) fn ends(&self, step: &Step, seconds: f64, well: bool) {
         let mut board = self.lock();
-        if board.shown != step.phase {
-            board.shown = step.phase;
-            let phase = planner::phases().find(|it| it.name == step.phase);
-            let about = phase.map_or("", |it| it.about);
-            let name = self.paint("1", names::standard(step.phase));
+        if board.shown != Some(step.phase_id) {
+            board.shown = Some(step.phase_id);
+            let about = step.phase_id.description();
+            let name = self.paint("1", step.phase_id.display_name());
             self.line(&format!("{name}  {}", self.paint("2", about)));
         }
         self.line(&self.finished(step, seconds, well, board.width));
@@ -241,7 +239,7 @@ mod tests {
             ("m1", "install etcd"),
             ("worker-1", "install kube-controller-manager"),
         ] {
-            let step = Step::new("etcd", host, what, "", Action::Resize);
+            let step = Step::new(Phase::Etcd, host, what, "", Action::Resize);
             let line = live.finished(&step, 123.45, true, 8);
             assert_eq!(line.chars().count(), COLUMNS, "{line:?}");
             assert!(
@@ -261,7 +259,7 @@ mod tests {
     fn a_step_brings_no_escape_sequence_to_the_terminal() {
         let mut live = Live::new(&CancelToken::default());
         live.colours = false;
-        let step = Step::new("etcd", "m1", "remove \x1b[2J", "", Action::Resize);
+        let step = Step::new(Phase::Etcd, "m1", "remove \x1b[2J", "", Action::Resize);
         assert!(!live.finished(&step, 1.0, true, 8).contains('\x1b'));
     }
 }

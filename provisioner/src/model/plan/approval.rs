@@ -37,13 +37,20 @@ mod tests {
     use config::roles::Role;
 
     use super::*;
-    use crate::model::plan::Action;
+    use crate::model::plan::{Action, Phase};
 
     fn plan(resets: &[&str]) -> Plan {
-        let reset =
-            |host: &&str| Step::new("departures", host, "reset", "", Action::Reset(Role::Worker));
+        let reset = |host: &&str| {
+            Step::new(
+                Phase::HostRemoval,
+                host,
+                "reset",
+                "",
+                Action::Reset(Role::Worker),
+            )
+        };
         let restart = Step::new(
-            "network",
+            Phase::Network,
             "m1",
             "restart",
             "",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::action::{EtcdChange, NodeChange};
-use super::{Action, Plan, Step};
+use super::{Action, Phase, Plan, Step};
 
 impl Plan {
     /// Whether any step [is destructive](Step::is_destructive).
@@ -40,7 +40,7 @@ struct Waiting {
 
 impl Waiting {
     fn includes(&mut self, step: &Step) -> bool {
-        if matches!(step.phase, "sizes" | "departures" | "closing") {
+        if step.phase_id.takes_hosts_away() {
             return true;
         }
         let waits = match &step.action {
@@ -69,10 +69,10 @@ impl Waiting {
                 self.add_ons
             }
             // A changed route may need the changed ingress.
-            Action::Component(_, change) if step.phase == "registry" => {
+            Action::Component(_, change) if step.phase_id == Phase::Registry => {
                 self.add_ons && !change.installs && !change.write.is_empty()
             }
-            _ => step.is_destructive() || self.etcd && step.phase == "etcd",
+            _ => step.is_destructive() || self.etcd && step.phase_id == Phase::Etcd,
         };
         waits || self.hosts.contains(&step.host)
     }

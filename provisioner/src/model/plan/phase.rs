@@ -1,40 +1,251 @@
-//! A phase of a plan. [`planner`](crate::planning::planner) lists them.
+//! The phases of a plan, and their properties.
 
 use agent::component::Component;
+use serde::{Serialize, Serializer};
 
-use super::{Plan, View};
 use crate::model::render::{self, Context};
 
-/// One phase.
-#[derive(Debug)]
-pub(crate) struct Phase {
-    /// Its name in `plan --json`. Users see [`names::standard`](crate::model::plan::names::standard) of it.
-    pub name: &'static str,
-    /// What it is for.
-    pub about: &'static str,
-    /// The parts of [`stack`](crate::model::stack) that it installs, in this order.
-    pub parts: &'static [&'static str],
-    /// Adds what it finds to do.
-    pub plan: fn(&Phase, &View<'_>, &mut Plan),
+/// A group of steps with one purpose. [`Phase::description`] gives the purposes of a cluster's phases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Inventory,
+    Bundle,
+    NodeGuard,
+    WireGuard,
+    Pki,
+    Etcd,
+    Network,
+    ControlPlane,
+    Workers,
+    AddOns,
+    Mesh,
+    Registry,
+    Resize,
+    HostRemoval,
+    Cleanup,
+    /// The platform's hosts get their tools and certificates.
+    Setup,
+    /// The store of the platform's route registry is restored or migrated.
+    Store,
+    /// The platform's routers are installed or updated.
+    Routers,
+    /// The platform's brokers are installed or updated.
+    Broker,
+    /// The platform's off-site backups are scheduled.
+    Backups,
+    /// The platform's rotated secrets replace the old ones.
+    Secrets,
+    /// The platform's clusters learn of its new routers and CAs.
+    Clusters,
+    /// Hosts are patched and rebooted. Only `maintain` plans this phase.
+    Maintenance,
 }
 
 impl Phase {
-    /// One that a cluster's `apply` does not run, and whose caller adds the steps.
-    pub(crate) const fn named(name: &'static str, parts: &'static [&'static str]) -> Self {
-        Self {
-            name,
-            about: "",
-            parts,
-            plan: |_, _, _| {},
+    /// The phases of a cluster's `apply`, in the order in which they run.
+    pub(crate) const OF_CLUSTER: &[Self] = &[
+        Self::Inventory,
+        Self::Bundle,
+        Self::NodeGuard,
+        Self::WireGuard,
+        Self::Pki,
+        Self::Etcd,
+        Self::Network,
+        Self::ControlPlane,
+        Self::Workers,
+        Self::AddOns,
+        Self::Mesh,
+        Self::Registry,
+        Self::Resize,
+        Self::HostRemoval,
+        Self::Cleanup,
+    ];
+
+    /// The phase's index in [`Phase::OF_CLUSTER`].
+    pub(crate) fn position(self) -> Option<usize> {
+        Self::OF_CLUSTER.iter().position(|phase| *phase == self)
+    }
+
+    /// The phase's name in `plan --json`, in the journal and in [`Step::phase`](super::Step::phase). Released names must not change.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Self::Inventory => "record",
+            Self::Bundle => "bundle",
+            Self::NodeGuard => "guard",
+            Self::WireGuard => "wireguard",
+            Self::Pki => "authorities",
+            Self::Etcd => "etcd",
+            Self::Network => "network",
+            Self::ControlPlane => "control plane",
+            Self::Workers => "workers",
+            Self::AddOns => "add-ons",
+            Self::Mesh => "mesh",
+            Self::Registry => "registry",
+            Self::Resize => "sizes",
+            Self::HostRemoval => "departures",
+            Self::Cleanup => "closing",
+            Self::Setup => "setup",
+            Self::Store => "store",
+            Self::Routers => "routers",
+            Self::Broker => "broker",
+            Self::Backups => "backups",
+            Self::Secrets => "secrets",
+            Self::Clusters => "clusters",
+            Self::Maintenance => "maintenance",
         }
     }
 
-    /// What this phase installs on a host.
-    #[must_use]
-    pub(crate) fn components(&self, context: &Context<'_>) -> Vec<Component> {
-        let mut components = render::components_named(context, |it| self.parts.contains(&it));
-        let place = |component: &Component| self.parts.iter().position(|it| *it == component.name);
-        components.sort_by_key(place);
+    /// The name that users see.
+    pub(crate) fn display_name(self) -> &'static str {
+        match self {
+            Self::Inventory => "inventory",
+            Self::NodeGuard => "node guard",
+            Self::Pki => "pki",
+            Self::Resize => "resize",
+            Self::HostRemoval => "host removal",
+            Self::Cleanup => "cleanup",
+            other => other.key(),
+        }
+    }
+
+    /// The text that the progress display prints beside the name. It is empty for phases outside [`Phase::OF_CLUSTER`].
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            Self::Inventory => {
+                "record the cluster's identity on each host, and the host list on the masters"
+            }
+            Self::Bundle => "upload binaries and images to the hosts",
+            Self::NodeGuard => "allow new hosts in the existing node guards, then install theirs",
+            Self::WireGuard => "encrypt the traffic between the hosts",
+            Self::Pki => "distribute the CAs and keys to the masters",
+            Self::Etcd => "add and update members, one at a time",
+            Self::Network => "set up the pod network with flannel",
+            Self::ControlPlane => {
+                "API server, controller manager and scheduler, one master at a time"
+            }
+            Self::Workers => "container runtime, kubelet and kube-proxy",
+            Self::AddOns => "cluster DNS and the ingress controller",
+            Self::Mesh => "Linkerd, if enabled, and then the ingress controller",
+            Self::Registry => "lease the cluster's names and announce its routes",
+            Self::Resize => "resize hosts, one at a time",
+            Self::HostRemoval => {
+                "drain, remove and reset hosts that are no longer in the cluster file"
+            }
+            Self::Cleanup => {
+                "delete removed hosts from the node guards, the route registry and the host list"
+            }
+            Self::Setup
+            | Self::Store
+            | Self::Routers
+            | Self::Broker
+            | Self::Backups
+            | Self::Secrets
+            | Self::Clusters
+            | Self::Maintenance => "",
+        }
+    }
+
+    /// The names of the components that the phase installs, in their order.
+    pub(crate) fn parts(self) -> &'static [&'static str] {
+        match self {
+            Self::NodeGuard => &["nodeguard"],
+            Self::Etcd => &["etcd"],
+            Self::Network => &["masters-etcd", "flannel"],
+            Self::ControlPlane => &[
+                "egress-proxy",
+                "oidc-relay",
+                "kube-apiserver",
+                "admin",
+                "kube-controller-manager",
+                "kube-scheduler",
+                "ingress-guard",
+                "backup",
+            ],
+            Self::Workers => &[
+                "containerd",
+                "docker",
+                "images",
+                "volumes",
+                "masters",
+                "ingress-certificate",
+                "network-policy",
+                "kubelet",
+                "kube-proxy",
+                "storage",
+            ],
+            Self::AddOns => &["gateway"],
+            Self::Mesh => &["linkerd"],
+            Self::Registry => &["tcp-relay", "load-balancer", "registrar"],
+            Self::Cleanup => &["nodeguard"],
+            Self::Setup => &["tools", "certificates"],
+            Self::Routers => &["router"],
+            Self::Broker => &["broker"],
+            Self::Backups => &["off-site backups"],
+            Self::Inventory
+            | Self::Bundle
+            | Self::WireGuard
+            | Self::Pki
+            | Self::Resize
+            | Self::HostRemoval
+            | Self::Store
+            | Self::Secrets
+            | Self::Clusters
+            | Self::Maintenance => &[],
+        }
+    }
+
+    /// Whether the phase is planned from the cluster's nodes and objects, and so is deferred while no API server reports them.
+    pub(crate) fn needs_api_server(self) -> bool {
+        matches!(
+            self,
+            Self::Workers
+                | Self::AddOns
+                | Self::Mesh
+                | Self::Resize
+                | Self::HostRemoval
+                | Self::Cleanup
+        )
+    }
+
+    /// Whether the phase powers hosts off, removes them, or completes their removal. Such a phase waits as a whole after a
+    /// failure, and while any destructive step lacks approval.
+    pub(crate) fn takes_hosts_away(self) -> bool {
+        matches!(self, Self::Resize | Self::HostRemoval | Self::Cleanup)
+    }
+
+    /// Renders the components that the phase installs on a host.
+    pub(crate) fn components(self, context: &Context<'_>) -> Vec<Component> {
+        let parts = self.parts();
+        let mut components = render::components_named(context, |name| parts.contains(&name));
+        components.sort_by_key(|component| parts.iter().position(|name| *name == component.name));
         components
+    }
+}
+
+/// A step's JSON has the phase under both of its names.
+impl Serialize for Phase {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map([("phase", self.key()), ("phase_name", self.display_name())])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Phase;
+    use crate::model::plan::{Action, Step};
+
+    #[test]
+    fn a_step_has_the_released_names_of_its_phase() {
+        let step = Step::new(Phase::Etcd, "w1", "", "", Action::Resize);
+        let moved = step.clone().moved_to(Phase::HostRemoval);
+        for (step, key, name) in [
+            (step, "etcd", "etcd"),
+            (moved, "departures", "host removal"),
+        ] {
+            assert_eq!(step.phase, key);
+            let json = serde_json::to_value(step).unwrap();
+            assert_eq!(json["phase"], key);
+            assert_eq!(json["phase_name"], name);
+        }
     }
 }

@@ -19,7 +19,7 @@ use proptest::test_runner::Config;
 
 use self::world::World;
 pub(crate) use self::world::spec;
-use super::{Action, Plan};
+use super::{Action, Phase, Plan};
 use crate::model::stack::TABLE;
 use crate::phases;
 use crate::planning::planner;
@@ -185,11 +185,10 @@ fn whoever_trusts_a_replaced_authority_gets_new_certificates_from_the_present_on
 #[test]
 fn every_part_is_installed_by_one_phase() {
     for part in TABLE {
-        let phases = planner::phases().filter(|it| it.parts.contains(&part.name));
         // The last phase only takes out of the guards who has gone.
-        let names: Vec<_> = phases
-            .map(|it| it.name)
-            .filter(|it| *it != "closing")
+        let names: Vec<_> = Phase::OF_CLUSTER
+            .iter()
+            .filter(|phase| **phase != Phase::Cleanup && phase.parts().contains(&part.name))
             .collect();
         assert_eq!(names.len(), 1, "{} is in {names:?}", part.name);
     }
@@ -202,7 +201,11 @@ fn no_etcd_is_begun_while_a_master_that_leaves_may_have_one() {
     settle(&mut world, &[1], &[11]).unwrap();
     // The second master was noted, and nothing else had happened.
     let plan = world.plan(&spec(&[1, 2], &[11]));
-    for step in plan.steps.iter().take_while(|it| it.phase == "record") {
+    for step in plan
+        .steps
+        .iter()
+        .take_while(|it| it.phase_id == Phase::Inventory)
+    {
         world.simulate(step).unwrap();
     }
     let plan = world.plan(&spec(&[2], &[11]));
@@ -237,7 +240,7 @@ fn a_node_that_only_the_data_mentions_is_deleted_on_request() {
         });
         plan.steps
             .into_iter()
-            .find(|it| it.is_destructive() && it.phase == "workers")
+            .find(|it| it.is_destructive() && it.phase_id == Phase::Workers)
     };
     assert!(deletion(&mut world, false).is_none());
     let step = deletion(&mut world, true).unwrap();

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Plan, names};
+use super::Plan;
 use crate::model::untrusted::line;
 
 /// A plan for people.
@@ -12,11 +12,11 @@ pub(crate) fn shown(plan: &Plan) -> String {
         return "Nothing to do: every host matches the cluster file.\n".to_owned();
     }
     let mut text = String::new();
-    let mut phase = "";
+    let mut phase = None;
     for step in &plan.steps {
-        if step.phase != phase {
-            phase = step.phase;
-            let _ = writeln!(text, "{}", names::standard(phase));
+        if phase != Some(step.phase_id) {
+            phase = Some(step.phase_id);
+            let _ = writeln!(text, "{}", step.phase_id.display_name());
         }
         let _ = writeln!(text, "  {:16} {}", line(&step.host), line(&step.what));
         for reason in &step.reasons {

@@ -14,14 +14,14 @@ use crate::model::plan::{Action, Phase, Plan, Step, View};
 const VERSIONED: [&str; 2] = ["etcd", "kube-apiserver"];
 
 /// Adds a snapshot before the first risky step, or ends the protection of the last one if no such step is left.
-pub(crate) fn plan_snapshot(view: &View<'_>, phases: &[&Phase], plan: &mut Plan) {
+pub(crate) fn plan_snapshot(view: &View<'_>, plan: &mut Plan) {
     if is_asleep(view) {
         return;
     }
     match plan.steps.iter().position(is_risky) {
         Some(_) if is_resumed(view) => {}
         Some(first) => keep(view, plan, first),
-        None => complete(view, phases, plan),
+        None => complete(view, plan),
     }
 }
 
@@ -62,16 +62,14 @@ fn keep(view: &View<'_>, plan: &mut Plan, first: usize) {
         "save a pre-change etcd snapshot",
         "an upgrade or a membership change follows",
     );
-    let (phase, change) = (plan.steps[first].phase, Action::Etcd(Change::Keep));
+    let (phase, change) = (plan.steps[first].phase_id, Action::Etcd(Change::Keep));
     let step = Step::new(phase, &master.host.name, what, reason, change).alone();
     plan.steps.insert(first, step);
 }
 
 /// Goes right after etcd's own steps, so that a failing worker does not hold it up.
-fn complete(view: &View<'_>, phases: &[&Phase], plan: &mut Plan) {
-    const PHASE: &str = "etcd";
-    let rank = |name: &str| phases.iter().position(|it| it.name == name);
-    let earlier = |step: &&Step| rank(step.phase) <= rank(PHASE);
+fn complete(view: &View<'_>, plan: &mut Plan) {
+    let earlier = |step: &&Step| step.phase_id.position() <= Phase::Etcd.position();
     let place = plan.steps.iter().take_while(earlier).count();
     let marked = view
         .masters()
@@ -81,7 +79,7 @@ fn complete(view: &View<'_>, phases: &[&Phase], plan: &mut Plan) {
         let reason = "etcd and the API servers are up to date, so the next change may replace the \
              pre-change snapshot";
         let action = Action::Etcd(Change::Complete);
-        Step::new(PHASE, &seen.host.name, what, reason, action).alone()
+        Step::new(Phase::Etcd, &seen.host.name, what, reason, action).alone()
     });
     plan.steps.splice(place..place, steps);
 }

@@ -6,12 +6,10 @@ use agent::component::Component;
 use agent::edge::{KNOWN_HOSTS, serial_of};
 use config::cluster::Host;
 
-use super::{BROKER_FILES, CLOSING, Change, Phase, Planner, is_bundle_damaged, pool};
+use super::{BROKER_FILES, Change, Phase, Planner, is_bundle_damaged, pool};
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::{Action, Seen, Step};
 use crate::model::render::platform::BROKER_UNIT;
-
-const PHASE: Phase = Phase::named("broker", &["broker"]);
 
 impl<'a> Planner<'a> {
     pub(super) fn brokers(&mut self) {
@@ -41,7 +39,7 @@ impl<'a> Planner<'a> {
         if !is_restoring {
             self.switch_ssh_key();
         }
-        self.everywhere(&Phase::named(PHASE.name, &["broker fence"]));
+        self.component_everywhere(Phase::Broker, "broker fence");
         // A broker that has data starts first. The leader restarts last, so that its tasks move only once.
         let leader = self.view.extras.leader.clone();
         hosts.sort_by_key(|it| {
@@ -51,19 +49,19 @@ impl<'a> Planner<'a> {
             )
         });
         for seen in &hosts {
-            self.plan.components(&PHASE, &self.view, seen);
+            self.plan.components(Phase::Broker, &self.view, seen);
             self.record_store();
         }
         let without = self.view.extras.without.clone();
-        self.record(PHASE.name, |it| it.absent = without);
+        self.record(Phase::Broker, |it| it.absent = without);
         if self.platform().record.absent != record.absent {
             // Their list of routers has changed.
             hosts
                 .iter()
-                .for_each(|it| self.plan.components(&PHASE, &self.view, it));
+                .for_each(|it| self.plan.components(Phase::Broker, &self.view, it));
         }
-        self.everywhere(&Phase::named(PHASE.name, &["broker route"]));
-        self.everywhere(&Phase::named("backups", &["off-site backups"]));
+        self.component_everywhere(Phase::Broker, "broker route");
+        self.everywhere(Phase::Backups);
     }
 
     /// A broker that leaves may have the only copy of a backup.
@@ -84,7 +82,7 @@ impl<'a> Planner<'a> {
             "another is being removed",
         );
         self.step(
-            "departures",
+            Phase::HostRemoval,
             what,
             reason,
             Change::AwaitReplica(self.broker_names()),
@@ -92,7 +90,7 @@ impl<'a> Planner<'a> {
         for host in leaving {
             let (what, reason) = ("stop its broker", "it is not in the platform file");
             self.plan.steps.push(Step::new(
-                "departures",
+                Phase::HostRemoval,
                 &host.name,
                 what,
                 reason,
@@ -106,7 +104,7 @@ impl<'a> Planner<'a> {
             if self.view.extras.reinstalled.contains(&host.name) {
                 let what = format!("set up SSH to the pool's {} again", host.name);
                 self.enrol(
-                    CLOSING,
+                    Phase::Cleanup,
                     &what,
                     "it rejects the broker's key, or needs another host key",
                     host,
@@ -116,7 +114,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn ssh_keys(&mut self) {
-        self.everywhere(&Phase::named(PHASE.name, &["broker SSH key"]));
+        self.component_everywhere(Phase::Broker, "broker SSH key");
     }
 
     fn broker_hosts(&self) -> Vec<Seen<'a>> {
@@ -134,7 +132,7 @@ impl<'a> Planner<'a> {
 
     fn step_on(&mut self, seen: &Seen<'_>, what: &str, reason: &str, change: Change) {
         self.plan.steps.push(Step::new(
-            PHASE.name,
+            Phase::Broker,
             &seen.host.name,
             what,
             reason,
@@ -221,7 +219,7 @@ impl<'a> Planner<'a> {
         for host in pool::to_enrol(&self.platform().source.spec, &newest) {
             let what = format!("set up SSH to the pool's {}", host.name);
             self.enrol(
-                PHASE.name,
+                Phase::Broker,
                 &what,
                 "the broker does not know that host",
                 host,
@@ -229,7 +227,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn enrol(&mut self, phase: &'static str, what: &str, reason: &str, target: Host) {
+    fn enrol(&mut self, phase: Phase, what: &str, reason: &str, target: Host) {
         let key = self
             .platform()
             .record
@@ -280,9 +278,9 @@ impl<'a> Planner<'a> {
     /// The record comes first, so that no later run starts a broker on the old files.
     fn migrate(&mut self, seen: &Seen<'_>) {
         let reason = "several brokers share them";
-        self.record(PHASE.name, |it| it.has_shared_broker = true);
+        self.record(Phase::Broker, |it| it.has_shared_broker = true);
         self.stop_broker(
-            PHASE.name,
+            Phase::Broker,
             &seen.host.name,
             "its records must not change while they are copied",
         );
@@ -299,13 +297,13 @@ impl<'a> Planner<'a> {
 
     /// Writes a broker's files, and does not start it.
     fn configure(&mut self, seen: &Seen<'_>) {
-        for component in PHASE.components(&self.view.context(seen)) {
+        for component in Phase::Broker.components(&self.view.context(seen)) {
             let files = Component {
                 unit: None,
                 ready: None,
                 ..component
             };
-            self.plan.component(&PHASE, &self.view, seen, files);
+            self.plan.component(Phase::Broker, &self.view, seen, files);
         }
     }
 
@@ -313,7 +311,7 @@ impl<'a> Planner<'a> {
         let platform = self.platform();
         let is_shared = platform.has_shared_broker();
         let holder = (!is_shared).then_some(platform.broker.name);
-        self.record(PHASE.name, |it| {
+        self.record(Phase::Broker, |it| {
             (it.broker, it.has_shared_broker) = (holder, is_shared)
         });
     }

@@ -1,10 +1,9 @@
 //! The steps that replace secrets. They follow from the record, so any `apply` finishes an interrupted rotation.
 
-use super::{CLOSING, Change, Planner, pool};
+use super::{Change, Phase, Planner, pool};
 use crate::model::render::platform::Rotation;
 use crate::model::render::platform::broker::ssh_keys;
 
-const PHASE: &str = "secrets";
 /// An ACME key must decrypt until every certificate has been renewed.
 const MAX_ACME_KEYS: usize = 8;
 
@@ -12,7 +11,7 @@ impl Planner<'_> {
     /// Runs when all routers accept the new token and the new ACME key, and all brokers have that token.
     pub(super) fn retire_secrets(&mut self) {
         let before = self.platform().record;
-        self.record(PHASE, |it| {
+        self.record(Phase::Secrets, |it| {
             it.rotation.former_tokens.clear();
             if let Some(next) = it.rotation.next_acme_key.take() {
                 let keys = std::iter::once(&*next).chain(it.acme_key.lines());
@@ -29,12 +28,12 @@ impl Planner<'_> {
             return;
         };
         self.change_keys(
-            PHASE,
+            Phase::Secrets,
             "add the new SSH key to the pool's hosts",
             next.public.clone(),
             Vec::new(),
         );
-        self.record(PHASE, |it| {
+        self.record(Phase::Secrets, |it| {
             let (rotation, old) = (&mut it.rotation, it.ssh_key.replace(next));
             rotation.former_ssh_keys.splice(0..0, old);
             rotation
@@ -59,15 +58,17 @@ impl Planner<'_> {
             .into_iter()
             .map(|it| it.public);
         self.change_keys(
-            CLOSING,
+            Phase::Cleanup,
             "remove the old SSH key from the pool's hosts",
             current.public,
             former.collect(),
         );
-        self.record(CLOSING, |it| it.rotation.is_revoking_ssh_keys = false);
+        self.record(Phase::Cleanup, |it| {
+            it.rotation.is_revoking_ssh_keys = false
+        });
     }
 
-    fn change_keys(&mut self, phase: &'static str, what: &str, add: String, remove: Vec<String>) {
+    fn change_keys(&mut self, phase: Phase, what: &str, add: String, remove: Vec<String>) {
         let platform = self.platform();
         let mut logins = pool::logins(&platform.source.spec);
         logins.retain(|_, it| it.identities.is_empty());

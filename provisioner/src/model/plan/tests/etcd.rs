@@ -9,7 +9,7 @@ use crate::backup::archive::Manifest;
 use crate::backup::kept;
 use crate::checks::health::etcd::{LIVE_DATA, Report};
 use crate::execution::restore::checks;
-use crate::model::plan::Action;
+use crate::model::plan::{Action, Phase};
 use crate::model::problem::{Code, Owner};
 use crate::model::render::etcd::{DATA, MEMBER, SEALED, WAL};
 use crate::phases::etcd::Change;
@@ -209,8 +209,8 @@ fn the_kept_snapshot_survives_a_resumed_upgrade_and_a_rollback() {
         let mut world = cluster();
         world.release = 21;
         let plan = world.plan(&spec(&MASTERS, &[11]));
-        let mut steps = plan.steps.iter().filter(|it| it.phase != "workers");
-        let Some(last) = steps.nth(cut).filter(|it| it.phase != "add-ons") else {
+        let mut steps = plan.steps.iter().filter(|it| it.phase_id != Phase::Workers);
+        let Some(last) = steps.nth(cut).filter(|it| it.phase_id != Phase::AddOns) else {
             break;
         };
         for step in plan.steps.iter().take(cut + 1) {
@@ -233,7 +233,8 @@ fn the_next_change_keeps_a_new_snapshot_and_an_older_provisioners_upgrade_keeps_
     settle(&mut world, &MASTERS, &[11]).unwrap();
     world.release = 22;
     let plan = world.plan(&spec(&MASTERS, &[11]));
-    let is_second = |it: &&super::super::Step| it.host == "h2" && it.phase == "control plane";
+    let is_second =
+        |it: &&super::super::Step| it.host == "h2" && it.phase_id == Phase::ControlPlane;
     for step in plan.steps.iter().take_while(|it| !is_second(it)) {
         world.simulate(step).unwrap();
     }

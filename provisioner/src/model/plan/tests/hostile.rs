@@ -8,7 +8,7 @@ use super::world::{World, spec};
 use super::{settle, told};
 use crate::execution::Setbacks;
 use crate::model::pki::DAY;
-use crate::model::plan::{Action, Plan, View};
+use crate::model::plan::{Action, Phase, Plan, View};
 use crate::model::problem::Code;
 use crate::phases::record;
 use crate::planning::planner;
@@ -105,7 +105,7 @@ fn what_depends_on_a_silent_api_server_is_shown_and_not_executed() {
             .retain(|path, _| !path.starts_with(crate::model::render::etcd::DATA));
     });
     let plan = world.plan(&spec(&[1], &[11, 12]));
-    let has_add_ons = |plan: &Plan| plan.steps.iter().any(|it| it.phase == "add-ons");
+    let has_add_ons = |plan: &Plan| plan.steps.iter().any(|it| it.phase_id == Phase::AddOns);
     assert!(!has_add_ons(&plan), "{}", told(&plan));
     let shown = plan.with_deferred();
     assert!(

@@ -18,7 +18,7 @@ use super::Damage;
 use crate::backup::kept;
 use crate::model::plan::action::AddonChange;
 use crate::model::plan::difference;
-use crate::model::plan::{Action, Known, Plan, Step, View};
+use crate::model::plan::{Action, Known, Phase, Plan, Step, View};
 use crate::model::render::etcd::{DATA, MEMBER, SEALED, WAL};
 use crate::model::stack::Stack;
 use crate::model::state::Record;
@@ -340,7 +340,10 @@ impl World {
     /// Does to the hosts what a step does.
     pub(super) fn simulate(&mut self, step: &Step) -> Result<(), String> {
         let host = step.host.as_str();
-        let prepares = matches!(step.phase, "record" | "bundle" | "guard" | "closing");
+        let prepares = matches!(
+            step.phase_id,
+            Phase::Inventory | Phase::Bundle | Phase::NodeGuard | Phase::Cleanup
+        );
         if !prepares {
             for guard in self
                 .hosts
