@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::host::site::Site;
 use crate::model::pki::rotation::Step as Rotation;
 use crate::model::plan::action::AddonChange;
-use crate::model::plan::{Phase, Plan, View};
+use crate::model::plan::{ClusterPart, Phase, Plan, View};
 use crate::model::problem::{Problem, messages};
 use crate::model::render::addons::Addon;
 use crate::model::stack::Stack;
@@ -28,7 +28,7 @@ pub(crate) struct Installer {
     /// The phase that its steps belong to.
     pub(crate) phase: Phase,
     /// Plans its installation, or its removal: this also runs while the add-on is disabled.
-    pub(crate) plan: fn(Phase, &View<'_>, &mut Plan),
+    pub(crate) plan: fn(Phase, &View<'_>, &ClusterPart, &mut Plan),
     /// The commands whose output it needs from the masters, by name.
     pub(crate) queries: fn() -> BTreeMap<String, Call>,
     /// Its preflight checks.
@@ -66,9 +66,9 @@ pub(crate) fn enabled(
 }
 
 /// Adds the steps of the add-ons that are installed in this phase.
-pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
     for installer in ALL.iter().filter(|installer| installer.phase == phase) {
-        (installer.plan)(phase, view, plan);
+        (installer.plan)(phase, view, cluster, plan);
     }
 }
 

@@ -25,7 +25,7 @@ use crate::model::kube::{self, Data, Pod, Summary};
 use crate::model::pki::mesh::Anchors;
 use crate::model::pki::rotation::Step as Rotation;
 use crate::model::plan::action::AddonChange as Change;
-use crate::model::plan::{Action, Phase, Plan, Step, View};
+use crate::model::plan::{Action, ClusterPart, Phase, Plan, Step, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::render::addons::linkerd::ADDON;
 use crate::model::render::addons::{IMAGES, network_policies};
@@ -76,13 +76,13 @@ fn preflight(view: &View<'_>) -> Vec<Problem> {
     )]
 }
 
-fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
     }
     plan_control_plane(phase, view, plan);
     if view.stack.linkerd {
-        addons::plan_ingress(phase, view, plan);
+        addons::plan_ingress(phase, view, cluster, plan);
     }
 }
 

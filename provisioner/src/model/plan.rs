@@ -13,6 +13,7 @@ pub(crate) mod placement;
 pub(crate) mod reserved;
 mod text;
 pub(crate) mod view;
+mod view_part;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -29,6 +30,7 @@ pub(crate) use phase::Phase;
 use serde::Serialize;
 pub(crate) use text::shown;
 pub(crate) use view::View;
+pub(crate) use view_part::{ClusterPart, PlatformPart, PlatformRun, ViewPart};
 
 use self::action::{AddonChange, EtcdChange, NodeChange, VolumeChange};
 pub(crate) use crate::model::state::Seen;

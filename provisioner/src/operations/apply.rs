@@ -15,7 +15,7 @@ use crate::host::inventory;
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::pki::rotation::{self, Step};
-use crate::model::plan::{Plan, View, isolation};
+use crate::model::plan::{ClusterPart, Plan, View, isolation};
 use crate::model::target::Remedy;
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::phases::{etcd, volumes};
@@ -206,7 +206,9 @@ impl<'a> Reconciler<'a> {
             let found = options.departures.look(wanted, site)?;
             let mut view = options.departures.view(wanted, &found);
             options.platform.prepare(&mut view, site)?;
-            view.accepts_answers = options.accept_response_changes;
+            if let Some(cluster) = view.part.cluster_mut() {
+                cluster.accepts_response_changes = options.accept_response_changes;
+            }
             view.skip(|host| site.is_skipped(host));
             if options.is_unattended
                 && defragmented.is_none()
@@ -255,7 +257,11 @@ impl<'a> Reconciler<'a> {
             }
             if assessment.is_blocked() {
                 environment.notice(&match journal {
-                    None if view.platform.is_some() || only_lacks_room(&view, &assessment) => {
+                    None if view
+                        .part
+                        .cluster()
+                        .is_none_or(|cluster| only_lacks_room(&view, cluster, &assessment)) =>
+                    {
                         "Nothing was changed.".to_owned()
                     }
                     None => update_peer_lists(site, &view, options),
@@ -318,8 +324,7 @@ impl<'a> Reconciler<'a> {
                     )
                 })?;
             // Without their locks, which a tenant can hold.
-            let readable =
-                Vec::from_iter(view.readable.keys().filter_map(|it| view.leaving_host(it)));
+            let readable = view.readable_hosts();
             site.add(&readable)?;
             let journal = match &mut journal {
                 Some(journal) => journal,
@@ -344,8 +349,8 @@ impl<'a> Reconciler<'a> {
 }
 
 /// Whether a plan is blocked only by volumes that do not fit, and takes nobody's access away.
-fn only_lacks_room(view: &View<'_>, assessment: &Assessment) -> bool {
-    let of_volumes = volumes::problems(view);
+fn only_lacks_room(view: &View<'_>, cluster: &ClusterPart, assessment: &Assessment) -> bool {
+    let of_volumes = volumes::problems(view, cluster);
     view.abandoned.is_empty()
         && isolation::removed_routers(view).is_empty()
         && assessment

@@ -106,9 +106,11 @@ impl Departures {
             return Ok(found);
         }
         let view = self.view(wanted, &found);
+        let Some(cluster) = view.part.cluster() else {
+            return Ok(found);
+        };
         let is_needed = |name: &&String| {
-            placement::volumes(&view)
-                .any(|it| it.node == **name && !placement::is_given_up(&view, it))
+            placement::volumes(&view).any(|it| it.node == **name && !cluster.is_given_up(it))
         };
         let hosts = Vec::from_iter(
             self.abandon
@@ -117,8 +119,10 @@ impl Departures {
                 .filter_map(|it| view.leaving_host(it)),
         );
         for host in hosts {
-            if let Some(inventory) = site.peek(&host)? {
-                found.readable.insert(host.name, inventory);
+            if let Some(inventory) = site.peek(&host)?
+                && let Some(cluster) = found.part.cluster_mut()
+            {
+                cluster.readable.insert(host.name, inventory);
             }
         }
         Ok(found)
@@ -127,12 +131,14 @@ impl Departures {
     pub(super) fn view<'a>(&self, wanted: &'a Wanted, found: &'a Found) -> View<'a> {
         let mut view = wanted.view(found);
         view.abandoned.clone_from(&self.abandon);
-        view.accepted_losses.clone_from(&self.accept_data_loss);
-        view.backup.clone_from(&self.backup);
+        if let Some(cluster) = view.part.cluster_mut() {
+            cluster.accepted_losses.clone_from(&self.accept_data_loss);
+            cluster.backup.clone_from(&self.backup);
+            cluster.deletes_unlisted = self.abandon_all;
+        }
         if self.abandon_all {
             view.abandoned
                 .extend(view.leaving.iter().map(|it| it.name.clone()));
-            view.deletes_unlisted = true;
         }
         view
     }

@@ -117,7 +117,7 @@ pub(super) fn connect<'a>(
 /// The platform as it is.
 pub(super) fn installed(view: &View<'_>) -> Result<Platform> {
     state::recorded(view)?
-        .and(view.platform.clone())
+        .and(view.part.platform().cloned())
         .context(NOT_INSTALLED)
 }
 

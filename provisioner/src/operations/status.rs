@@ -185,8 +185,9 @@ pub fn status(
         .unwrap_or_default()
         .look(wanted, &site)?;
     unreachable.extend(site.skipped());
-    let mut view = wanted.view(&found);
-    view.backup = options.plan.as_ref().and_then(|it| it.backup.clone());
+    let view = wanted.view(&found);
+    let mut cluster = view.part.cluster().cloned().unwrap_or_default();
+    cluster.backup = options.plan.as_ref().and_then(|it| it.backup.clone());
     let mut hosts = of_hosts(&view, &unreachable);
     let (mut runtimes, mut notices) = (health::runtime::check(&site, &view), Vec::new());
     for host in &mut hosts {
@@ -221,7 +222,7 @@ pub fn status(
     let routes = edge.map(|edge| {
         let mut problems =
             health::or_unchecked(health::routes::problems(&site, edge, ingress_owner));
-        let mutual_tls = health::mutual_tls::problems(&site, &view);
+        let mutual_tls = health::mutual_tls::problems(&site, &view, &cluster);
         problems.extend(health::found(Code::MutualTls, ingress_owner, mutual_tls));
         Checked { problems }
     });
@@ -258,7 +259,7 @@ pub fn status(
         ),
         etcd,
         backups,
-        volumes: health::volumes::Report::of(&view),
+        volumes: health::volumes::Report::of(&view, &cluster),
         hosts,
         domains: health::domains::checked(&site, &view, &found.domains),
         isolation: health::isolation::Report::of(&view),
@@ -269,7 +270,9 @@ pub fn status(
         installed,
     };
     status.notices.extend(preflight::host_notices(&view));
-    status.notices.extend(health::mutual_tls::notices(&view));
+    status
+        .notices
+        .extend(health::mutual_tls::notices(&view, &cluster));
     status.notices.extend(health::network_policy::notice(&view));
     status.notices.extend(status.isolation.notices(&view));
     status.notices.extend_from_slice(&status.volumes.notices);

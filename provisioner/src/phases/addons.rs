@@ -15,7 +15,7 @@ use super::{Phase, ingress, rollout, volumes};
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
 use crate::model::kube::{self, Workload};
-use crate::model::plan::{Action, Plan, Step, View, names};
+use crate::model::plan::{Action, ClusterPart, Plan, Step, View, names};
 use crate::model::render;
 pub(crate) use crate::model::render::Manifest;
 use crate::model::render::addons::gateway::{ADDON as GATEWAY, needs_definitions};
@@ -26,25 +26,27 @@ use crate::model::state::addons::NOTE;
 
 const CLASS: &str = "IngressClass";
 
-pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
     }
-    plan_manifests(phase, view, plan, |it| {
+    plan_manifests(phase, view, cluster, plan, |it| {
         !it.is_ingress() && ![network_policies::MANIFEST, admission::MANIFEST].contains(&it.name)
     });
     plan_removals(phase, view, plan);
     volumes::plan_repairs(phase, view, plan);
     // A meshed ingress needs the injector, and follows it.
     if !view.stack.linkerd {
-        plan_ingress(phase, view, plan);
+        plan_ingress(phase, view, cluster, plan);
     }
 }
 
-pub(crate) fn plan_ingress(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    plan_manifests(phase, view, plan, Manifest::is_ingress);
+pub(crate) fn plan_ingress(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    plan_manifests(phase, view, cluster, plan, Manifest::is_ingress);
     // They admit what the new controller enforces.
-    plan_manifests(phase, view, plan, |it| it.name == admission::MANIFEST);
+    plan_manifests(phase, view, cluster, plan, |it| {
+        it.name == admission::MANIFEST
+    });
     if let Some(first) = view.masters().next() {
         plan.steps
             .extend(ingress::removals(phase, view, &first.host.name));
@@ -70,6 +72,7 @@ fn plan_removals(phase: Phase, view: &View<'_>, plan: &mut Plan) {
 pub(super) fn plan_manifests(
     phase: Phase,
     view: &View<'_>,
+    cluster: &ClusterPart,
     plan: &mut Plan,
     is_due: fn(&Manifest) -> bool,
 ) {
@@ -97,7 +100,8 @@ pub(super) fn plan_manifests(
             }),
         };
         if manifest.name == render::ingress::NODE_PORTS {
-            plan.steps.extend(ingress::comparison(phase, view, host));
+            plan.steps
+                .extend(ingress::comparison(phase, view, cluster, host));
         }
         let what = format!("apply {}", names::standard(manifest.name));
         let action = Action::Manifest(manifest);

@@ -90,7 +90,7 @@ pub(crate) fn confirm(site: &Site<'_>, host: &str) -> Result<()> {
         .map(drop)
 }
 
-/// Asks the routers for [`View::router_sources`]. One that is down or too old reports none.
+/// Asks the routers for the addresses from which they connect to the hosts. One that is down or too old reports none.
 pub(crate) fn router_sources(site: &Site<'_>) -> BTreeMap<IpAddr, String> {
     let Some(edge) = &site.edge else {
         return BTreeMap::new();

@@ -14,7 +14,7 @@ use super::{Phase, addons, etcd, mutual_tls};
 use crate::host::site::Site;
 use crate::model::kube;
 pub(crate) use crate::model::plan::action::IngressChange as Change;
-use crate::model::plan::{Action, Step, View};
+use crate::model::plan::{Action, ClusterPart, Step, View};
 use crate::model::render::ingress::{CLASS, LABEL, NAME, controller, name};
 use crate::model::stack::ingress::{ALL, image};
 use crate::model::state::addons::{current, ingress_service};
@@ -43,13 +43,18 @@ pub(crate) fn ask_current(site: &Site<'_>) -> Result<Option<IngressController>> 
 }
 
 /// What comes before the NodePorts lead to another one, if they are going to.
-pub(super) fn comparison(phase: Phase, view: &View<'_>, host: &str) -> Option<Step> {
+pub(super) fn comparison(
+    phase: Phase,
+    view: &View<'_>,
+    cluster: &ClusterPart,
+    host: &str,
+) -> Option<Step> {
     let to = *view.stack.ingress.first()?;
     let may_change = match view.cluster.ingress {
         Some(active) => active.is_some_and(|from| from != to),
         None => etcd::exists(view),
     };
-    if !may_change || view.accepts_answers {
+    if !may_change || cluster.accepts_response_changes {
         return None;
     }
     let what = format!("compare the responses of {}", name(to));

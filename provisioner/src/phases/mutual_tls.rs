@@ -18,7 +18,7 @@ use super::{Phase, record};
 use crate::host::edge::throttled;
 use crate::host::site::Site;
 use crate::model::plan::action::IngressChange;
-use crate::model::plan::{Action, Plan, Step, View, isolation};
+use crate::model::plan::{Action, ClusterPart, Plan, Step, View, isolation};
 use crate::model::render::ingress_certificate::SERVER_NAME;
 use crate::model::render::registrar;
 use crate::model::stack::mutual_tls::{MutualTls, Stage, announces_ingress};
@@ -71,8 +71,8 @@ fn workers(spec: &ClusterSpec) -> impl Iterator<Item = &Host> {
 }
 
 /// Records the current stage on every master, before any registrar announces it.
-pub(super) fn plan_record(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    let decision = &view.mutual_tls;
+pub(super) fn plan_record(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    let decision = &cluster.mutual_tls;
     if decision.recorded.is_none() && decision.now.stage == Stage::Off {
         return;
     }
@@ -97,9 +97,9 @@ pub(crate) fn serving<'a>(view: &View<'a>) -> Vec<&'a Host> {
 }
 
 /// Catches a mistyped address of a router behind NAT, which preflight cannot.
-pub(super) fn plan_probe(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+pub(super) fn plan_probe(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
     if let Some(master) = view.masters().next()
-        && view.mutual_tls.now.stage.is_announced()
+        && cluster.mutual_tls.now.stage.is_announced()
         && !view.is_api_unknown()
         && !isolation::removed_routers(view).is_empty()
     {
@@ -123,9 +123,9 @@ pub(super) fn probe(site: &Site<'_>, master: &str, names: &[String]) -> Result<(
     Ok(())
 }
 
-pub(super) fn plan_advance(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    let now = &view.mutual_tls.now;
-    let (Some(stage), Some(master)) = (view.mutual_tls.next, view.masters().next()) else {
+pub(super) fn plan_advance(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    let now = &cluster.mutual_tls.now;
+    let (Some(stage), Some(master)) = (cluster.mutual_tls.next, view.masters().next()) else {
         return;
     };
     if view.is_api_unknown() || view.hosts.len() < view.spec.hosts().count() {

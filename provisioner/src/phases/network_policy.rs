@@ -5,7 +5,7 @@ use config::cluster::ClusterSpec;
 
 use super::{Phase, addons};
 use crate::model::kube::{self, Selection, Summary};
-use crate::model::plan::{Action, Change, Plan, Step, View};
+use crate::model::plan::{Action, Change, ClusterPart, Plan, Step, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::render::addons::network_policies::MANIFEST;
 use crate::model::render::network_policy::{NAME, UNIT, removal};
@@ -54,8 +54,8 @@ pub(crate) fn problem(view: &View<'_>) -> Option<Problem> {
 }
 
 /// The steps before those of the workers, which install the daemon.
-pub(super) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    addons::plan_manifests(phase, view, plan, |it| it.name == MANIFEST);
+pub(super) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    addons::plan_manifests(phase, view, cluster, plan, |it| it.name == MANIFEST);
     for seen in view
         .workers()
         .filter(|it| !view.stack.network_policy && it.facts.runs_own(UNIT))

@@ -21,9 +21,10 @@ use crate::host::wait::unless;
 use crate::model::error::Error;
 use crate::model::kube::{self, Node, Pod, Selection};
 pub(crate) use crate::model::plan::action::NodeChange as Change;
-use crate::model::plan::{Action, Plan, Seen, Step, View, placement};
+use crate::model::plan::{Action, ClusterPart, Plan, Seen, Step, View, placement};
 use crate::model::render::ingress::{self, WITHOUT_INGRESS};
 use crate::model::render::{MANAGED, registrar};
+use crate::model::state::Record;
 use crate::model::state::nodes::{LABEL, VACATED};
 
 /// How long kubelet and pods are waited for when kubelet has begun anew.
@@ -61,8 +62,8 @@ fn lost_with(view: &View<'_>, node: &str, moved: &[String]) -> String {
 }
 
 /// Deletes the nodes that restored data has and the file does not. It precedes the add-ons, whose rollouts would wait for them.
-pub(super) fn plan_unlisted(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    let Some(first) = view.masters().next().filter(|_| view.deletes_unlisted) else {
+pub(super) fn plan_unlisted(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    let Some(first) = view.masters().next().filter(|_| cluster.deletes_unlisted) else {
         return;
     };
     let may_exist = match &view.cluster.nodes {
@@ -131,17 +132,21 @@ pub(super) fn return_step(phase: Phase, host: &str) -> Step {
     Step::new(phase, host, what, reason, Action::Node(Change::Return))
 }
 
-pub(crate) fn plan_departures(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    let reason = &format!("it is not in the {} file", view.target.noun());
-    let placements = placement::departures(view);
+pub(crate) fn plan_departures(
+    phase: Phase,
+    view: &View<'_>,
+    cluster: &ClusterPart,
+    plan: &mut Plan,
+) {
+    let placements = placement::departures(view, cluster);
     for record in &view.leaving {
         let name = &record.name;
-        let step = |what: &str, action| Step::new(phase, name, what, reason, action).alone();
+        let step = |what: &str, action| removal_step(phase, view, record, what, action);
         let abandoned = view.abandoned.contains(name);
-        if view.runs_pods(record.role) {
+        if record.role.is_worker() {
             let placement = &placements[name];
             plan.steps
-                .extend(volumes::departure(phase, view, name, placement));
+                .extend(volumes::departure(phase, view, cluster, name, placement));
             let all = placement
                 .groups
                 .iter()
@@ -156,15 +161,37 @@ pub(crate) fn plan_departures(phase: Phase, view: &View<'_>, plan: &mut Plan) {
                     .interrupting(&lost_with(view, name, &moved))
             });
         }
-        plan.steps.extend(etcd::departure(phase, view, record));
-        if !abandoned {
-            let reset = step("reset the host", Action::Reset(record.role));
-            plan.steps.push(reset.interrupting(&format!(
-                "all {} components on it, and deletes their data",
-                view.target.noun()
-            )));
-        }
+        plan_host_removal(phase, view, record, plan);
     }
+}
+
+/// Adds the steps that take a leaving host out of etcd and reset it. An edge host has no Node, and needs only these.
+pub(super) fn plan_host_removal(phase: Phase, view: &View<'_>, record: &Record, plan: &mut Plan) {
+    plan.steps.extend(etcd::departure(phase, view, record));
+    if !view.abandoned.contains(&record.name) {
+        let reset = removal_step(
+            phase,
+            view,
+            record,
+            "reset the host",
+            Action::Reset(record.role),
+        );
+        plan.steps.push(reset.interrupting(&format!(
+            "all {} components on it, and deletes their data",
+            view.target.noun()
+        )));
+    }
+}
+
+fn removal_step(
+    phase: Phase,
+    view: &View<'_>,
+    record: &Record,
+    what: &str,
+    action: Action,
+) -> Step {
+    let reason = format!("it is not in the {} file", view.target.noun());
+    Step::new(phase, &record.name, what, &reason, action).alone()
 }
 
 /// Does what [`plan_departures`] and the workers' phase found.

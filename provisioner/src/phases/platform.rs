@@ -22,7 +22,7 @@ use crate::backup::platform as archive;
 use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::action::PlatformChange as Change;
-use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::plan::{Action, Plan, PlatformPart, Step, View};
 use crate::model::render;
 use crate::model::render::etcd::etcdctl;
 use crate::model::render::platform::broker::SSH_KEY;
@@ -85,12 +85,13 @@ pub(crate) fn is_bundle_damaged(facts: &Facts, directory: &str) -> bool {
     matches!(status, Some(1..)) && facts.files.contains_key(&format!("{directory}/{MANIFEST}"))
 }
 
-/// The plan for a view that has a [`View::platform`].
-pub(crate) fn plan(view: &View<'_>) -> Plan {
+/// Plans the changes to the platform's hosts.
+pub(crate) fn plan(view: &View<'_>, part: &PlatformPart) -> Plan {
     let mut it = Planner {
         view: view.clone(),
+        part: part.clone(),
         plan: Plan {
-            changes: view.extras.changes.clone(),
+            changes: part.run.changes.clone(),
             ..Plan::default()
         },
     };
@@ -120,7 +121,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     it.admission();
     it.departures();
     it.revoke_ssh_keys();
-    if let Some(applied) = view.extras.applied.clone() {
+    if let Some(applied) = part.run.applied.clone() {
         it.record(Phase::Cleanup, |it| (it.fields, it.edits) = applied);
     }
     // Last, because a host that the operator cannot log in to either ends the run.
@@ -133,18 +134,16 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
 }
 
 struct Planner<'a> {
-    /// Its record is that after the steps so far.
+    /// Components are rendered from this view, so [`Planner::record`] keeps its part equal to `part`.
     view: View<'a>,
-
+    /// The platform with the record that the hosts have after the steps so far.
+    part: PlatformPart,
     plan: Plan,
 }
 
 impl Planner<'_> {
     fn platform(&self) -> Platform {
-        self.view
-            .platform
-            .clone()
-            .expect("the view is of a platform")
+        self.part.platform.clone()
     }
 
     fn everywhere(&mut self, phase: Phase) {
@@ -164,9 +163,8 @@ impl Planner<'_> {
     }
 
     fn record(&mut self, phase: Phase, change: impl FnOnce(&mut Record)) {
-        if let Some(platform) = &mut self.view.platform {
-            platform.record.change(change);
-        }
+        self.part.platform.record.change(change);
+        self.view.part = self.part.clone().into();
         self.component_everywhere(phase, "platform record");
     }
 
@@ -238,7 +236,7 @@ impl Planner<'_> {
     fn keys(&mut self) {
         let mut component = authorities::component();
         for File { path, content, .. } in &mut component.files {
-            if let Some(text) = self.view.extras.keys.get(path) {
+            if let Some(text) = self.part.run.keys.get(path) {
                 *content = Content::Text(text.clone());
             }
         }
@@ -256,8 +254,8 @@ impl Planner<'_> {
             ..
         } = self.platform();
         if let Some(backup) = self
-            .view
-            .extras
+            .part
+            .run
             .backup
             .clone()
             .filter(|_| !record.has_broker())
@@ -336,7 +334,7 @@ impl Planner<'_> {
     }
 
     fn bindings(&mut self) {
-        for account in self.view.extras.unbind.clone() {
+        for account in self.part.run.unbind.clone() {
             let what = format!("revoke the bindings of {account}");
             self.step(
                 Phase::Broker,
@@ -356,7 +354,7 @@ impl Planner<'_> {
         let has_new_routers = platform.record.routers != platform.router_addresses();
         if has_new_routers || rotation.ca_serial != rotation.clusters_ca_serial {
             let change = Change::RollOut {
-                skip: self.view.extras.skip.clone(),
+                skip: self.part.run.skip.clone(),
                 is_restored: platform.record.is_restoring,
             };
             let (what, reason) = match has_new_routers {
@@ -382,12 +380,7 @@ impl Planner<'_> {
 
     fn departures(&mut self) {
         self.departing_brokers();
-        let is_router = |host: &Host| {
-            self.view
-                .platform
-                .iter()
-                .any(|it| it.record.routers.contains(&host.address))
-        };
+        let is_router = |host: &Host| self.part.platform.record.routers.contains(&host.address);
         for host in Vec::from_iter(self.view.hosts_to_reset().into_iter().filter(is_router)) {
             let step = Step::new(
                 Phase::HostRemoval,
@@ -400,7 +393,9 @@ impl Planner<'_> {
                 step.interrupting("clients that still use its address: remove that from DNS first"),
             );
         }
-        nodes::plan_departures(Phase::HostRemoval, &self.view, &mut self.plan);
+        for record in &self.view.leaving {
+            nodes::plan_host_removal(Phase::HostRemoval, &self.view, record, &mut self.plan);
+        }
         guard::plan_departures(Phase::Cleanup, &self.view, &mut self.plan);
     }
 }

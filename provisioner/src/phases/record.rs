@@ -11,7 +11,7 @@ use config::cluster::{Runtime, Version};
 
 use super::Phase;
 use crate::host::site::Site;
-use crate::model::plan::{Plan, Seen, View};
+use crate::model::plan::{Plan, Seen, View, ViewPart};
 use crate::model::render;
 use crate::model::state::records::{QUERY, Record, Records, path, remembered};
 
@@ -50,7 +50,7 @@ pub(crate) fn damaged<'a>(view: &View<'a>) -> Option<(&'a str, String)> {
 /// What a running cluster cannot change: certificates, pods' and Services' addresses and data on its hosts rest on it.
 fn kept(view: &View<'_>) -> BTreeMap<String, String> {
     let spec = view.spec;
-    if view.platform.is_some() {
+    if !view.runs_kubernetes() {
         return [("name".to_owned(), spec.name.clone())].into();
     }
     let runtime = match view.stack.runtime {
@@ -72,7 +72,7 @@ fn kept(view: &View<'_>) -> BTreeMap<String, String> {
 #[must_use]
 pub(crate) fn reached(view: &View<'_>) -> Option<u16> {
     // 0.2.0 recorded one on edge hosts too.
-    if view.platform.is_some() {
+    if !view.runs_kubernetes() {
         return None;
     }
     let version = view
@@ -146,9 +146,9 @@ pub(crate) fn changed(view: &View<'_>) -> Vec<Changed> {
 /// Everybody who is or was there.
 pub(crate) fn plan_arrivals(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let text = serde_json::to_string(&view.identity).expect("an identity is plain text");
-    let name = match view.platform {
-        Some(_) => "platform identity",
-        None => "cluster identity",
+    let name = match view.part {
+        ViewPart::Platform(_) => "platform identity",
+        ViewPart::Cluster(_) => "cluster identity",
     };
     let stored = component(name, identity::path(), &text);
     for seen in view.masters() {
@@ -184,7 +184,7 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
     hosts.extend(besides.iter().cloned());
     hosts.sort();
     let mut kept = kept(view);
-    if view.platform.is_none() {
+    if view.runs_kubernetes() {
         kept.insert(VERSION.to_owned(), release(view));
     }
     let records = Records {

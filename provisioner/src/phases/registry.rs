@@ -19,7 +19,7 @@ use super::{Phase, mutual_tls, nodes};
 use crate::host::edge::Edge;
 use crate::host::site::Site;
 pub(crate) use crate::model::plan::action::RegistryChange as Change;
-use crate::model::plan::{Action, Plan, Seen, Step, View};
+use crate::model::plan::{Action, ClusterPart, Plan, Seen, Step, View};
 use crate::model::render::registrar;
 use crate::model::state::registry::Held;
 
@@ -51,13 +51,13 @@ pub(crate) fn instances(edge: &Edge, tenant: &str) -> Result<Vec<Instance>> {
     edge.ask(async |client| client.instances(Some(tenant)).await)
 }
 
-pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    mutual_tls::plan_record(phase, view, plan);
-    let Some(held) = &view.registry else {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    mutual_tls::plan_record(phase, view, cluster, plan);
+    let Some(held) = &cluster.registry else {
         return;
     };
     lease(phase, view, held, plan);
-    if view.deletes_unlisted {
+    if cluster.deletes_unlisted {
         let is_leaving = |host: &str| view.leaving.iter().any(|it| it.name == host);
         let is_listed = |host: &str| view.spec.hosts().any(|(_, it)| it.name == host);
         let former = tokens::hosts(held)
@@ -130,8 +130,8 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
             )
         }));
     }
-    mutual_tls::plan_probe(phase, view, plan);
-    mutual_tls::plan_advance(phase, view, plan);
+    mutual_tls::plan_probe(phase, view, cluster, plan);
+    mutual_tls::plan_advance(phase, view, cluster, plan);
 }
 
 fn restarts_relay(step: &Step) -> bool {
@@ -170,7 +170,7 @@ fn plan_load_balancer(
 
 /// Names no longer lead to who has gone.
 pub(super) fn plan_departures(phase: Phase, view: &View<'_>, after: &View<'_>, plan: &mut Plan) {
-    let Some(held) = &view.registry else {
+    let Some(held) = view.part.registry() else {
         return;
     };
     lease(phase, after, held, plan);

@@ -16,7 +16,7 @@ use crate::host::site::Site;
 use crate::host::wait;
 use crate::model::plan::capacity::{lacks, lacks_for};
 use crate::model::plan::difference;
-use crate::model::plan::{Action, Plan, Seen, Step, View};
+use crate::model::plan::{Action, ClusterPart, Plan, Seen, Step, View};
 use crate::model::render;
 use crate::model::render::etcd::etcdctl;
 
@@ -28,7 +28,7 @@ pub(crate) fn path() -> String {
     format!("{}/size", layout::STATE)
 }
 
-pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
     let others = view.workers().count() > 1;
     let mut hosts: Vec<&Seen<'_>> = view.hosts.iter().collect();
     // Whoever leads etcd is the last master.
@@ -38,7 +38,7 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
         let note = component(seen.host);
         let noted = matches!(seen.facts.files.get(&path()), Some(FileFact::File { .. }));
         let changes = noted && difference::of(&note, seen.facts, &view.known).is_some();
-        let is_resized = view.can_resize || !lacks(seen).is_empty();
+        let is_resized = cluster.can_resize || !lacks(seen).is_empty();
         if changes && is_resized {
             let (size, reason) = (seen.host.size, "its size changed in the cluster file");
             let resize = Step::new(

@@ -14,7 +14,7 @@ use crate::host::site::Site;
 use crate::model::kube;
 use crate::model::plan::action::VolumeChange;
 use crate::model::plan::placement::{self, Placement, Transfer};
-use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::plan::{Action, ClusterPart, Plan, Step, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::target::Remedy;
 
@@ -24,6 +24,7 @@ const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 pub(super) fn departure(
     phase: Phase,
     view: &View<'_>,
+    cluster: &ClusterPart,
     host: &str,
     placement: &Placement,
 ) -> Vec<Step> {
@@ -46,7 +47,7 @@ pub(super) fn departure(
         };
         let source = view
             .leaving_host(host)
-            .filter(|_| !view.accepted_losses.contains(host));
+            .filter(|_| !cluster.accepted_losses.contains(host));
         let change = VolumeChange::Rescue(all.clone(), source.map(Box::new));
         return Vec::from_iter(
             (!all.is_empty())
@@ -65,9 +66,9 @@ pub(super) fn departure(
             false => "the pods that use it, until it is copied",
         })
     }));
-    if view.stack.has_storage() && !view.accepted_losses.contains(host) {
+    if view.stack.has_storage() && !cluster.accepted_losses.contains(host) {
         let action = Action::Volume(VolumeChange::ConfirmEmpty(
-            view.accepted_losses.iter().cloned().collect(),
+            cluster.accepted_losses.iter().cloned().collect(),
         ));
         steps.push(
             Step::new(
@@ -84,16 +85,16 @@ pub(super) fn departure(
 }
 
 /// Volumes that cannot leave their workers.
-pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
+pub(crate) fn problems(view: &View<'_>, cluster: &ClusterPart) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (host, placement) in placement::departures(view) {
+    for (host, placement) in placement::departures(view, cluster) {
         let mut report = |fatal, what| problems.push(Code::Volume.at(host.clone(), fatal, what));
         for pod in &placement.unsuited {
             report(false, unsuited(pod));
         }
         let saved = placement.claims();
-        let left = placement::volumes(view)
-            .filter(|it| it.node == host && !placement::is_given_up(view, it));
+        let left =
+            placement::volumes(view).filter(|it| it.node == host && !cluster.is_given_up(it));
         let left =
             Vec::from_iter(left.map(Volume::claim).filter(|it| !saved.contains(it))).join(", ");
         if let Some(shortage) = placement.shortage() {
@@ -103,7 +104,7 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
                     "{shortage}: add a worker, delete the claims, or use --accept-data-loss {host}"
                 ),
             );
-        } else if !left.is_empty() && !view.deletes_unlisted {
+        } else if !left.is_empty() && !cluster.deletes_unlisted {
             report(
                 false,
                 format!(
@@ -113,7 +114,7 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
         }
     }
     for volume in placement::volumes(view)
-        .filter(|it| view.backup.is_some() && view.abandoned.contains(&it.node))
+        .filter(|it| cluster.backup.is_some() && view.abandoned.contains(&it.node))
     {
         if view.peers.iter().all(|it| it.name != volume.node) {
             let restore = format!("restore --claim {}", volume.claim());

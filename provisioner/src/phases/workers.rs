@@ -7,7 +7,7 @@ use agent::storage::jobs::Job;
 
 use super::Phase;
 use super::{network, network_policy, nodes};
-use crate::model::plan::{Action, Change, Plan, Seen, Step, View, difference};
+use crate::model::plan::{Action, Change, ClusterPart, Plan, Seen, Step, View, difference};
 use crate::model::render::{images, ingress_certificate};
 use crate::model::stack::Stack;
 use crate::model::state::INVENTORY;
@@ -24,14 +24,14 @@ pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Call> {
     .into()
 }
 
-pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    network_policy::plan(phase, view, plan);
-    plan_hosts(phase, view, plan);
+pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    network_policy::plan(phase, view, cluster, plan);
+    plan_hosts(phase, view, cluster, plan);
     network_policy::announce(view, plan);
 }
 
-fn plan_hosts(phase: Phase, view: &View<'_>, plan: &mut Plan) {
-    nodes::plan_unlisted(phase, view, plan);
+fn plan_hosts(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    nodes::plan_unlisted(phase, view, cluster, plan);
     let node = |seen: &&Seen<'_>| {
         let node = view.cluster.node(&seen.host.name);
         node.filter(|it| it.ready || it.vacated)

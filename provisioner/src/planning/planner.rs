@@ -7,7 +7,7 @@ use agent::facts::Query;
 use agent::layout;
 
 use crate::model::plan::view::wanted_items;
-use crate::model::plan::{Phase, Plan, View, isolation};
+use crate::model::plan::{ClusterPart, Phase, Plan, View, ViewPart, isolation};
 use crate::model::render::{self, Context, backup, nodeguard, registrar};
 use crate::model::state;
 use crate::phases::{
@@ -19,9 +19,13 @@ use crate::planning::preflight;
 /// The plan for what is seen.
 #[must_use]
 pub(crate) fn plan(view: &View<'_>) -> Plan {
-    if view.platform.is_some() {
-        return crate::phases::platform::plan(view);
+    match &view.part {
+        ViewPart::Cluster(cluster) => plan_cluster(view, cluster),
+        ViewPart::Platform(platform) => crate::phases::platform::plan(view, platform),
     }
+}
+
+fn plan_cluster(view: &View<'_>, cluster: &ClusterPart) -> Plan {
     let is_api_unknown = view.is_api_unknown();
     let mut plan = Plan {
         is_partial: is_api_unknown || etcd::is_asleep(view),
@@ -31,7 +35,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     for &phase in Phase::OF_CLUSTER {
         if awaits_wireguard {
             plan.defer("WireGuard is switched", |plan| {
-                plan_phase(phase, view, plan)
+                plan_phase(phase, view, cluster, plan)
             });
             continue;
         }
@@ -40,11 +44,11 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
         plan.is_partial |= awaits_wireguard;
         if is_api_unknown && phase.needs_api_server() {
             plan.defer("an API server responds", |plan| {
-                plan_phase(phase, view, plan)
+                plan_phase(phase, view, cluster, plan)
             });
             continue;
         }
-        plan_phase(phase, view, &mut plan);
+        plan_phase(phase, view, cluster, &mut plan);
         // What etcd's members know decides everything else. They are woken first, and then looked at again.
         if phase == Phase::Etcd && etcd::is_asleep(view) {
             break;
@@ -55,7 +59,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
 }
 
 /// Adds the steps of one phase of a cluster.
-fn plan_phase(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan_phase(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
     match phase {
         Phase::Inventory => record::plan_arrivals(phase, view, plan),
         Phase::Bundle => bundle::plan(phase, view, plan),
@@ -65,12 +69,12 @@ fn plan_phase(phase: Phase, view: &View<'_>, plan: &mut Plan) {
         Phase::Etcd => etcd::plan(phase, view, plan),
         Phase::Network => network::plan(phase, view, plan),
         Phase::ControlPlane => control_plane::plan(phase, view, plan),
-        Phase::Workers => workers::plan(phase, view, plan),
-        Phase::AddOns => addons::plan(phase, view, plan),
-        Phase::Mesh => crate::installers::plan(phase, view, plan),
-        Phase::Registry => registry::plan(phase, view, plan),
-        Phase::Resize => sizes::plan(phase, view, plan),
-        Phase::HostRemoval => nodes::plan_departures(phase, view, plan),
+        Phase::Workers => workers::plan(phase, view, cluster, plan),
+        Phase::AddOns => addons::plan(phase, view, cluster, plan),
+        Phase::Mesh => crate::installers::plan(phase, view, cluster, plan),
+        Phase::Registry => registry::plan(phase, view, cluster, plan),
+        Phase::Resize => sizes::plan(phase, view, cluster, plan),
+        Phase::HostRemoval => nodes::plan_departures(phase, view, cluster, plan),
         Phase::Cleanup => guard::plan_departures(phase, view, plan),
         // These phases are not part of a cluster's `apply`.
         Phase::Setup

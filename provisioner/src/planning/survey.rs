@@ -7,7 +7,6 @@ mod retry;
 pub(crate) mod sick_workers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -15,7 +14,6 @@ use std::time::SystemTime;
 use agent::facts::{Facts, Query};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
-use agent::storage::volume::Inventory;
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
@@ -29,9 +27,9 @@ use crate::model::bundle::{Bundle, Checked, Linkage};
 use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
-use crate::model::plan::{Action, Plan, Step, View, isolation, view};
+use crate::model::plan::{Action, ClusterPart, Plan, Step, View, ViewPart, isolation, view};
 use crate::model::problem::{Code, Owner, Problem};
-use crate::model::render::platform::{Platform, Source};
+use crate::model::render::platform::Source;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
 use crate::model::state;
@@ -66,20 +64,15 @@ pub struct Wanted {
 /// What is.
 pub(crate) struct Found {
     pub domains: Vec<Domain>,
-    /// The abandoned workers that still respond, with their volumes.
-    pub readable: BTreeMap<String, Inventory>,
+    /// The findings that only a cluster has, or only the platform.
+    pub part: ViewPart,
     target: Target,
     stack: Stack,
     facts: BTreeMap<String, Facts>,
-    registry: Option<Held>,
-    router_sources: BTreeMap<IpAddr, String>,
-    mutual_tls: Decision,
     identity: Identity,
     inventory: Vec<Record>,
     now_ms: i64,
     checked: Checked,
-    has_resizer: bool,
-    platform: Option<Platform>,
 }
 
 impl Wanted {
@@ -328,16 +321,18 @@ impl Wanted {
             let missing = missing.join(", ");
             bail!("the bundle lacks {missing}, the cluster's current ingress controller");
         }
-        found = Found {
-            domains,
-            stack,
+        found.domains = domains;
+        found.stack = stack;
+        let mut cluster = ClusterPart {
             registry,
             mutual_tls,
-            ..found
+            ..ClusterPart::new(&self.spec)
         };
+        cluster.can_resize |= site.environment.resize.is_some();
         if !isolation::removed_routers(&self.view(&found)).is_empty() {
-            found.router_sources = guard::router_sources(site);
+            cluster.router_sources = guard::router_sources(site);
         }
+        found.part = cluster.into();
         Ok(found)
     }
 
@@ -352,13 +347,9 @@ impl Wanted {
             identity: site.identity.clone(),
             inventory: [&self.previous[..], &known].concat(),
             checked: environment.state.checked(),
-            has_resizer: environment.resize.is_some(),
             domains: Vec::new(),
-            readable: BTreeMap::new(),
-            registry: None,
-            router_sources: BTreeMap::new(),
-            mutual_tls: Decision::default(),
-            platform: None,
+            // The caller derives the real part from the facts.
+            part: ClusterPart::default().into(),
         })
     }
 
@@ -369,8 +360,10 @@ impl Wanted {
         let mut problems = preflight::problems(view, found.now_ms());
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(preflight::members::problems(view));
-        problems.extend(volumes::problems(view));
-        problems.extend_from_slice(&view.extras.problems);
+        problems.extend(match &view.part {
+            ViewPart::Cluster(cluster) => volumes::problems(view, cluster),
+            ViewPart::Platform(platform) => platform.run.problems.clone(),
+        });
         problems.extend(network_policy::problem(view));
         problems.extend(
             found
@@ -455,15 +448,10 @@ impl Wanted {
         let facts = &found.facts;
         let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
         view.target.clone_from(&found.target);
-        view.readable.clone_from(&found.readable);
-        view.registry.clone_from(&found.registry);
-        view.router_sources.clone_from(&found.router_sources);
-        view.mutual_tls.clone_from(&found.mutual_tls);
-        view.can_resize |= found.has_resizer;
+        view.part.clone_from(&found.part);
         view.texts.clone_from(&self.texts);
         view.identity.clone_from(&found.identity);
         view.inventory.clone_from(&found.inventory);
-        view.platform.clone_from(&found.platform);
         if self.platform.is_some() {
             // No tenant is root on an edge host, so their list of hosts can be trusted.
             view.inventory.extend_from_slice(&view.leaving);

@@ -37,7 +37,7 @@ fn check(
     let (edge, held) = site
         .edge
         .as_ref()
-        .zip(view.registry.as_ref())
+        .zip(view.part.registry())
         .context("the cluster has no route registry")?;
     ensure!(
         held.zones.iter().any(|it| it.pattern == *name),

@@ -135,7 +135,7 @@ impl Report {
         problems.extend((!can_shrink).then(|| {
             Code::EtcdSize
                 .problem(LIVE_DATA)
-                .owned_by(Owner::tenant_if(view.platform.is_none()))
+                .owned_by(Owner::tenant_if(view.runs_kubernetes()))
         }));
         Self {
             voters,

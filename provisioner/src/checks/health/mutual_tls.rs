@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 
 use crate::host::site::Site;
-use crate::model::plan::View;
+use crate::model::plan::{ClusterPart, View};
 use crate::model::stack::mutual_tls::Stage;
 use crate::model::state::mutual_tls::Router;
 use crate::model::target::Remedy;
@@ -13,9 +13,13 @@ use crate::phases::mutual_tls;
 ///
 /// # Errors
 /// No master can be asked for the cluster's CA.
-pub(crate) fn problems(site: &Site<'_>, view: &View<'_>) -> Result<Vec<String>> {
-    let routers = &view.mutual_tls.routers;
-    let stage = view.mutual_tls.recorded.unwrap_or_default();
+pub(crate) fn problems(
+    site: &Site<'_>,
+    view: &View<'_>,
+    cluster: &ClusterPart,
+) -> Result<Vec<String>> {
+    let routers = &cluster.mutual_tls.routers;
+    let stage = cluster.mutual_tls.recorded.unwrap_or_default();
     let mut problems = Vec::new();
     if stage.is_announced() {
         let master = view.masters().next().context("no master is reachable")?;
@@ -38,8 +42,8 @@ pub(crate) fn problems(site: &Site<'_>, view: &View<'_>) -> Result<Vec<String>> 
 }
 
 /// Says so if routers may use plain HTTP, or one of them could not be checked.
-pub(crate) fn notices(view: &View<'_>) -> Vec<String> {
-    let decision = &view.mutual_tls;
+pub(crate) fn notices(view: &View<'_>, cluster: &ClusterPart) -> Vec<String> {
+    let decision = &cluster.mutual_tls;
     let stage = decision.recorded.unwrap_or_default();
     if view.stack.ingress.is_empty() || stage.is_passthrough(view.spec) {
         return Vec::new();

@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use super::backups::span;
 use crate::model::pki::DAY;
-use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
+use crate::model::plan::{ClusterPart, View};
 use crate::model::problem::{Code, Owner, Problem, messages};
 use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
@@ -62,7 +62,7 @@ pub(crate) struct Item {
 }
 
 impl Report {
-    pub(crate) fn of(view: &View<'_>) -> Self {
+    pub(crate) fn of(view: &View<'_>, cluster: &ClusterPart) -> Self {
         let inventories = BTreeMap::from_iter(
             view.workers()
                 .filter_map(|it| Some((&it.host.name, it.inventory()?))),
@@ -84,8 +84,8 @@ impl Report {
                 _ => {
                     let readable = inventories
                         .get(&volume.node)
-                        .or(view.readable.get(&volume.node));
-                    Transfer::rescue(volume, readable, view.backup.as_ref())
+                        .or(cluster.readable.get(&volume.node));
+                    Transfer::rescue(volume, readable, cluster.backup.as_ref())
                 }
             };
             if view.peers.iter().any(|it| it.name == volume.node) {

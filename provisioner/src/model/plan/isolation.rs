@@ -166,8 +166,10 @@ pub(crate) fn blocked_routers<'a>(view: &'a View<'_>) -> Vec<(&'a IpAddr, &'a St
         let mut listed = view.spec.routers.iter().flat_map(|it| &it.addresses);
         removed.iter().any(|it| it.contains(source)) && !listed.any(|it| it.contains(source))
     };
-    view.router_sources
-        .iter()
+    view.part
+        .cluster()
+        .into_iter()
+        .flat_map(|cluster| &cluster.router_sources)
         .filter(|(source, _)| is_blocked(**source))
         .collect()
 }

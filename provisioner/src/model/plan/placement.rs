@@ -7,7 +7,7 @@ use std::sync::Arc;
 use agent::storage::volume::{Image, Inventory, MAX_PER_WORKER, Volume};
 use indicatif::HumanBytes;
 
-use super::View;
+use super::{ClusterPart, View};
 use crate::model::catalog::{Entry, Source, VolumeBackup};
 use crate::model::kube::Pod;
 use crate::model::state::ClusterState;
@@ -173,26 +173,21 @@ pub(crate) fn volumes<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a Volume
         .filter(|it| view.stack.has_storage() && it.is_wanted())
 }
 
-/// Whether the operator or the tenant has given up a volume.
-pub(crate) fn is_given_up(view: &View<'_>, volume: &Volume) -> bool {
-    view.accepted_losses.contains(&volume.node) || view.accepted_losses.contains(&volume.claim())
-}
-
 /// Where the volumes of each leaving host go, by host. Those of an abandoned host that cannot be read are restored, as far as the backup has them.
-pub(crate) fn departures(view: &View<'_>) -> BTreeMap<String, Placement> {
+pub(crate) fn departures(view: &View<'_>, cluster: &ClusterPart) -> BTreeMap<String, Placement> {
     let mut placer = Placer::new(view);
     let mut place = |host: &String| {
         let transfers = volumes(view)
             .filter(|it| it.node == *host)
             .filter_map(|it| match view.abandoned.contains(host) {
-                true if view.accepted_losses.contains(&it.claim()) => None,
-                true => Transfer::rescue(it, view.readable.get(host), view.backup.as_ref()),
-                false => (!is_given_up(view, it)).then(|| Transfer::new(it, Origin::Worker)),
+                true if cluster.accepted_losses.contains(&it.claim()) => None,
+                true => Transfer::rescue(it, cluster.readable.get(host), cluster.backup.as_ref()),
+                false => (!cluster.is_given_up(it)).then(|| Transfer::new(it, Origin::Worker)),
             });
         let mut placement = placer.place(transfers.collect());
         placement
             .without_room
-            .retain(|it| !is_given_up(view, &it.volume));
+            .retain(|it| !cluster.is_given_up(&it.volume));
         placement
     };
     view.leaving

@@ -235,7 +235,7 @@ fn a_node_that_only_the_data_mentions_is_deleted_on_request() {
     let deletion = |world: &mut World, is_requested: bool| {
         let plan = world.look(&spec, |view| {
             view.leaving.clear();
-            view.deletes_unlisted = is_requested;
+            view.part.cluster_mut().unwrap().deletes_unlisted = is_requested;
             planner::plan(view)
         });
         plan.steps

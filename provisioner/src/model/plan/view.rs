@@ -1,30 +1,23 @@
 //! Everything that a plan is made from.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::sync::Arc;
 
 use agent::component::{Component, Content, Shared};
 use agent::facts::{Facts, FileFact};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
 use agent::layout;
-use agent::storage::volume::Inventory;
 use config::cluster::{ClusterSpec, Host};
 use config::roles::Role;
 use serde_json::Value;
 
-use super::action::PlatformBackup;
 use super::difference::Known;
-use super::{isolation, reserved};
-use crate::model::catalog::VolumeBackup;
+use super::{ClusterPart, ViewPart, isolation, reserved};
 use crate::model::pki;
-use crate::model::render::platform::Platform;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::Stack;
 use crate::model::state::etcd::LocalMember;
-use crate::model::state::mutual_tls::Decision;
-use crate::model::state::{ClusterState, Record, Seen, records, registry};
+use crate::model::state::{ClusterState, Record, Seen, records};
 use crate::model::target::Target;
 
 /// What should be, beside what is.
@@ -58,61 +51,12 @@ pub(crate) struct View<'a> {
     pub identity: Identity,
     /// Names of those among the leaving that are given up: nothing is done on them.
     pub abandoned: BTreeSet<String>,
-    /// The abandoned workers that still respond. Their volumes are moved, not restored.
-    pub readable: BTreeMap<String, Inventory>,
-    /// Whether nodes and route registry tokens of hosts outside the file are deleted, even if no master lists those hosts.
-    pub deletes_unlisted: bool,
-    /// The hosts and claims whose volumes may be deleted.
-    pub accepted_losses: BTreeSet<String>,
-    /// The backup from which abandoned workers' volumes are restored.
-    pub backup: Option<Arc<VolumeBackup>>,
-    /// Whether an ingress controller may take over that answers otherwise.
-    pub accepts_answers: bool,
-    /// Whether a command or a callback resizes hosts.
-    pub can_resize: bool,
     /// Whom guards let in.
     pub peers: Vec<Peer>,
-    /// What the routers' registry holds for this cluster, if there is one.
-    pub registry: Option<registry::Held>,
-    /// The addresses from which routers connect to the hosts, each with its router's URL. Empty unless an address has left `routers`.
-    pub router_sources: BTreeMap<IpAddr, String>,
-    /// What this round does about mutual TLS to the ingress.
-    pub mutual_tls: Decision,
     /// What is known beyond single hosts.
     pub known: Known,
-    /// Set if the hosts are the platform's edge hosts.
-    pub platform: Option<Platform>,
-    pub extras: Extras,
-}
-
-/// What the operator and the running broker add to `platform.yaml` for one run.
-#[derive(Clone, Default)]
-pub(crate) struct Extras {
-    pub backup: Option<PlatformBackup>,
-    /// The backup's CAs, by path.
-    pub keys: BTreeMap<String, String>,
-    /// Clusters that need not admit a new router.
-    pub skip: Vec<String>,
-    /// Accounts whose bindings are revoked.
-    pub unbind: Vec<String>,
-    /// Clean hosts of the pool that were enrolled, but reject the broker.
-    pub reinstalled: Vec<String>,
-    /// The host whose broker runs the tasks.
-    pub leader: Option<String>,
-    /// The hosts that this run leaves out.
-    pub without: BTreeSet<String>,
-    /// What the file changes, and what speaks against that.
-    pub changes: Vec<super::FieldChange>,
-    pub problems: Vec<crate::model::problem::Problem>,
-    /// The record's `fields` and `edits` once the file is applied.
-    pub applied: Option<(render::platform::Fields, Vec<render::platform::Edit>)>,
-}
-
-/// Never its keys.
-impl std::fmt::Debug for Extras {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Extras").finish_non_exhaustive()
-    }
+    /// The inputs that only a cluster has, or only the platform.
+    pub part: ViewPart,
 }
 
 impl<'a> View<'a> {
@@ -167,18 +111,8 @@ impl<'a> View<'a> {
             inventory: Vec::new(),
             identity: Identity::default(),
             abandoned: BTreeSet::new(),
-            readable: BTreeMap::new(),
-            deletes_unlisted: false,
-            accepted_losses: BTreeSet::new(),
-            backup: None,
-            accepts_answers: false,
-            can_resize: !spec.resize.command.is_empty(),
             peers,
-            registry: None,
-            router_sources: BTreeMap::new(),
-            mutual_tls: Decision::default(),
-            platform: None,
-            extras: Extras::default(),
+            part: ClusterPart::new(spec).into(),
             known: Known {
                 items,
                 shared,
@@ -213,9 +147,14 @@ impl<'a> View<'a> {
         self.hosts.iter().filter(|seen| seen.role.is_worker())
     }
 
+    /// Whether the hosts run Kubernetes. The platform's hosts do not, so the version and networks in their spec mean nothing.
+    pub(crate) fn runs_kubernetes(&self) -> bool {
+        matches!(self.part, ViewPart::Cluster(_))
+    }
+
     /// Whether a host of this role runs pods. A platform's workers have only a router.
     pub(crate) fn runs_pods(&self, role: Role) -> bool {
-        role.is_worker() && self.platform.is_none()
+        role.is_worker() && self.runs_kubernetes()
     }
 
     /// What the etcd member on a host reports.
@@ -239,8 +178,9 @@ impl<'a> View<'a> {
     /// The names that were leased for `domains`, and have to be released.
     pub(crate) fn former_domains(&self) -> impl Iterator<Item = &String> {
         let leased = self
-            .registry
-            .iter()
+            .part
+            .registry()
+            .into_iter()
             .flat_map(|it| &it.zones)
             .map(|it| &it.pattern);
         leased.filter(|name| {
@@ -263,6 +203,16 @@ impl<'a> View<'a> {
         leaving
             .filter_map(|it| Some(self.confirmed(it)?.host()))
             .collect()
+    }
+
+    /// The abandoned workers from which volumes can still be copied.
+    pub(crate) fn readable_hosts(&self) -> Vec<Host> {
+        let names = self
+            .part
+            .cluster()
+            .into_iter()
+            .flat_map(|cluster| cluster.readable.keys());
+        names.filter_map(|name| self.leaving_host(name)).collect()
     }
 
     /// How to connect to a leaving host, if the operator's side knows that.
@@ -316,7 +266,7 @@ impl<'a> View<'a> {
             texts: &self.texts,
             peers: &self.peers,
             old_vxlan_port: old_vxlan_port(self),
-            platform: self.platform.as_ref(),
+            platform: self.part.platform(),
             isolation: self.isolation,
             ssh_ports: &seen.facts.setup.ssh_ports,
             name_servers: &seen.facts.setup.name_servers,

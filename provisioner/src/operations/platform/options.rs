@@ -10,8 +10,7 @@ use super::{audit, usage};
 use crate::backup::platform::{self as archive, Header};
 use crate::host::site::Site;
 use crate::model::plan::action::{PlatformBackup, PlatformChange};
-use crate::model::plan::view::Extras;
-use crate::model::plan::{Action, Plan, View};
+use crate::model::plan::{Action, Plan, PlatformPart, PlatformRun, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::render::platform::{Record, Source};
 use crate::operations::backup::KeyPair;
@@ -48,7 +47,7 @@ pub struct Options {
 impl Options {
     /// Puts the record from which a round starts into a platform's view. Fails if the change would lose data.
     pub(crate) fn prepare(&self, view: &mut View<'_>, site: &Site<'_>) -> Result<()> {
-        let Some(source) = view.platform.as_ref().map(|it| it.source.clone()) else {
+        let Some(source) = view.part.platform().map(|it| it.source.clone()) else {
             return Ok(());
         };
         let header = self
@@ -83,9 +82,10 @@ impl Options {
             .iter()
             .find(|it| it.host.name == first && record.has_broker());
         let usage = broker.and_then(|it| usage::ask(site, &it.host.name));
-        let mut extras = self.review(&source, &record, usage.as_ref(), &site.environment.holder);
+        let mut reviewed = self.review(&source, &record, usage.as_ref(), &site.environment.holder);
         if let Some((broker, usage)) = broker.zip(usage.as_ref()).filter(|_| !self.has_run) {
-            extras.reinstalled = usage::reinstalled(site, view, &broker.host.name, &source, usage)?;
+            reviewed.reinstalled =
+                usage::reinstalled(site, view, &broker.host.name, &source, usage)?;
         }
         let fleet = broker
             .filter(|_| record.has_shared_broker)
@@ -104,8 +104,8 @@ impl Options {
             true => record.passwords.keys().cloned().collect(),
             false => self.new_passwords.clone(),
         };
-        view.platform = Some(state::platform(view, &source, record));
-        view.extras = Extras {
+        let platform = state::platform(view, &source, record);
+        let run = PlatformRun {
             backup: self.backup.clone(),
             keys: header.map(|it| it.keys).unwrap_or_default(),
             skip: self.skip.clone(),
@@ -116,8 +116,9 @@ impl Options {
             },
             leader: fleet.and_then(|it| Some(it.infrastructure.leader()?.to_owned())),
             without: self.without.clone(),
-            ..extras
+            ..reviewed
         };
+        view.part = PlatformPart { platform, run }.into();
         Ok(())
     }
 
@@ -172,7 +173,7 @@ impl Options {
 
     /// Logs the first plan that is approved.
     pub(crate) fn announce(&mut self, site: &Site<'_>, view: &View<'_>, plan: &Plan) {
-        if view.platform.is_none() || std::mem::replace(&mut self.is_logged, true) {
+        if view.part.platform().is_none() || std::mem::replace(&mut self.is_logged, true) {
             return;
         }
         let name =
@@ -205,7 +206,7 @@ impl Options {
         record: &Record,
         usage: Option<&Usage>,
         holder: &str,
-    ) -> Extras {
+    ) -> PlatformRun {
         let author = audit::author(holder);
         let (fields, unknown) = (edits::fields(source), Usage::default());
         let review = Review {
@@ -246,11 +247,11 @@ impl Options {
             author,
             &daemon::timestamp::rfc3339_seconds(SystemTime::now()),
         );
-        Extras {
+        PlatformRun {
             changes,
             problems,
             applied: Some((applied.fields, applied.edits)),
-            ..Extras::default()
+            ..PlatformRun::default()
         }
     }
 
@@ -270,7 +271,7 @@ impl Options {
 
     /// These are only warnings, so that an interrupted command can be repeated.
     pub(crate) fn unused(&self, view: &View<'_>, plan: &Plan) -> Vec<Problem> {
-        if view.platform.is_none() {
+        if view.part.platform().is_none() {
             return Vec::new();
         }
         let rolls_out = plan

@@ -53,7 +53,7 @@ impl Defragmentation {
     /// etcd is in a state that defragmentation would make worse.
     pub(crate) fn plan(view: &View<'_>) -> Result<Self> {
         ensure!(
-            view.platform.as_ref().is_none_or(|it| it.has_etcd),
+            view.part.platform().is_none_or(|it| it.has_etcd),
             "a platform with one edge host has no etcd, so there is nothing to defragment"
         );
         if let Some(conflict) = super::conflict(view) {

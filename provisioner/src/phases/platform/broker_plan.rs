@@ -41,7 +41,7 @@ impl<'a> Planner<'a> {
         }
         self.component_everywhere(Phase::Broker, "broker fence");
         // A broker that has data starts first. The leader restarts last, so that its tasks move only once.
-        let leader = self.view.extras.leader.clone();
+        let leader = self.part.run.leader.clone();
         hosts.sort_by_key(|it| {
             (
                 Some(&it.host.name) == leader.as_ref(),
@@ -52,7 +52,7 @@ impl<'a> Planner<'a> {
             self.plan.components(Phase::Broker, &self.view, seen);
             self.record_store();
         }
-        let without = self.view.extras.without.clone();
+        let without = self.part.run.without.clone();
         self.record(Phase::Broker, |it| it.absent = without);
         if self.platform().record.absent != record.absent {
             // Their list of routers has changed.
@@ -101,7 +101,7 @@ impl<'a> Planner<'a> {
 
     pub(super) fn reinstalled_hosts(&mut self) {
         for host in pool::hosts(&self.platform().source.spec) {
-            if self.view.extras.reinstalled.contains(&host.name) {
+            if self.part.run.reinstalled.contains(&host.name) {
                 let what = format!("set up SSH to the pool's {} again", host.name);
                 self.enrol(
                     Phase::Cleanup,

@@ -130,9 +130,10 @@ fn missing_mutual_tls(view: &View<'_>) -> Option<Problem> {
     if !announces_ingress(view.spec) || edge.apps.passthrough || edge.mutual_tls == Some(false) {
         return None;
     }
-    let obstacle = view.mutual_tls.obstacle.as_ref()?;
+    let decision = &view.part.cluster()?.mutual_tls;
+    let obstacle = decision.obstacle.as_ref()?;
     // The broker retries an order after a failed check that may pass by itself.
-    let code = if view.mutual_tls.routers.has_unknown() {
+    let code = if decision.routers.has_unknown() {
         Code::NotChecked
     } else {
         Code::MutualTls

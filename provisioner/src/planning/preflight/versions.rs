@@ -26,7 +26,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             format!("`version` is {wanted}: {reason}"),
         ));
     }
-    if wanted.minor > NEWEST_CHECKED && view.platform.is_none() {
+    if wanted.minor > NEWEST_CHECKED && view.runs_kubernetes() {
         let what = format!(
             "Kubernetes {wanted} is newer than 1.{NEWEST_CHECKED}, the newest version that this \
              provisioner knows: try it on a spare cluster first, or use a newer provisioner"

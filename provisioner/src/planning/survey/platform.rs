@@ -27,7 +27,7 @@ use crate::model::bundle::{Bundle, MANIFEST};
 use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
-use crate::model::plan::View;
+use crate::model::plan::{View, ViewPart};
 use crate::model::render::platform::{
     BROKER_ADMIN, BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, REPLICATION_PORT, ROUTER_ADMIN,
     ROUTER_UNIT, Record, Source,
@@ -194,7 +194,7 @@ impl Wanted {
         let mut queries = BTreeMap::new();
         for seen in view.hosts.clone() {
             // Each host is asked as if it had every component.
-            view.platform = Some(Platform {
+            view.part = ViewPart::from(Platform {
                 source: Arc::clone(source),
                 record: Record::with_every_file(&source.spec),
                 has_etcd: true,
@@ -238,7 +238,7 @@ impl Wanted {
         let mut found = self.ask(site, &queries)?;
         let view = self.view(&found);
         let record = state::recorded(&view)?.unwrap_or_default();
-        found.platform = Some(state::platform(&view, source, record));
+        found.part = ViewPart::from(state::platform(&view, source, record));
         Ok(found)
     }
 }

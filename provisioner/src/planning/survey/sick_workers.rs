@@ -80,7 +80,7 @@ fn expendable(view: &View<'_>) -> BTreeSet<String> {
     let confused = records::confused(view.spec, &view.cluster.records);
     let workers = view.spec.workers.iter().map(|it| it.name.clone());
     workers
-        .filter(|name| view.platform.is_none() && !is_upgrade && record::is_member(view, name))
+        .filter(|name| view.runs_kubernetes() && !is_upgrade && record::is_member(view, name))
         .filter(|name| confused.iter().all(|(it, _)| it != name))
         .collect()
 }

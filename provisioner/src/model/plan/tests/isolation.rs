@@ -316,7 +316,8 @@ fn a_list_that_would_block_a_router_never_takes_effect() {
     ] {
         spec.routers[0].addresses = vec![listed.parse().unwrap()];
         world.look(&spec, |view| {
-            view.router_sources = [(source.parse().unwrap(), "https://edge".to_owned())].into();
+            view.part.cluster_mut().unwrap().router_sources =
+                [(source.parse().unwrap(), "https://edge".to_owned())].into();
             let problems = preflight::problems(view, 0);
             let is_refused = problems
                 .iter()

@@ -18,8 +18,8 @@ fn a_skipped_worker_or_an_unknown_api_blocks_the_next_stage() {
     settle(&mut world, &[1], &[11, 12]).unwrap();
     let mut advances = |change: fn(&mut View<'_>)| {
         world.look(&spec(&[1], &[11, 12]), |view| {
-            view.registry = Some(Held::default());
-            view.mutual_tls.next = Some(Stage::Enforced);
+            view.part.cluster_mut().unwrap().registry = Some(Held::default());
+            view.part.cluster_mut().unwrap().mutual_tls.next = Some(Stage::Enforced);
             change(view);
             let steps = planner::plan(view).steps;
             steps
@@ -51,7 +51,8 @@ fn only_a_new_cluster_is_refused_for_lacking_mutual_tls_that_it_did_not_switch_o
         });
         (spec.components.registrar, spec.edge.mutual_tls) = (true, setting);
         let problems = world.look(&spec, |view| {
-            view.mutual_tls.obstacle = Some("a router is too old".to_owned());
+            view.part.cluster_mut().unwrap().mutual_tls.obstacle =
+                Some("a router is too old".to_owned());
             preflight::problems(view, 0)
         });
         assert_eq!(

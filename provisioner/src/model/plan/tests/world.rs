@@ -185,7 +185,8 @@ impl World {
         let mut view = View::new(spec, &stack, &images, &facts, self.items.clone(), self.now);
         self.inventory.extend(Record::all(spec));
         view.inventory.clone_from(&self.inventory);
-        view.registry = spec.registry.as_ref().map(|_| self.registry.clone());
+        view.part.cluster_mut().unwrap().registry =
+            spec.registry.as_ref().map(|_| self.registry.clone());
         view.abandoned.clone_from(&self.abandoned);
         let problems = preflight::problems(&view, 0);
         self.lost_etcd = problems

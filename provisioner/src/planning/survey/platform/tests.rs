@@ -12,7 +12,7 @@ use config::router::RouterConfig;
 use super::*;
 use crate::backup::platform::Header;
 use crate::model::plan::action::{PlatformBackup, PlatformChange as Change};
-use crate::model::plan::{Action, Known, Step, difference};
+use crate::model::plan::{Action, Known, PlatformPart, PlatformRun, Step, difference};
 use crate::model::render::platform::{BROKER_UNIT, ROUTER_UNIT};
 use crate::model::state::records;
 use crate::phases::platform::{self as phases};
@@ -108,11 +108,16 @@ impl World {
         for secret in std::mem::take(&mut self.rotate) {
             record.change(|it| secrets::replace(it, secret, String::new).unwrap());
         }
-        view.platform = Some(state::platform(&view, source, record));
-        view.extras.backup = header.map(|_| PlatformBackup::File {
+        let platform = state::platform(&view, source, record);
+        let backup = header.map(|_| PlatformBackup::File {
             file: "file".into(),
             identity: "key".into(),
         });
+        let run = PlatformRun {
+            backup,
+            ..PlatformRun::default()
+        };
+        view.part = PlatformPart { platform, run }.into();
         let plan = planner::plan(&view);
         plan.steps
             .iter()
