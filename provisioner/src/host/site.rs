@@ -217,10 +217,22 @@ impl<'a> Site<'a> {
 
     /// Whether a host is still inspected and learns whom to admit. A skipped one does if it is locked and responds.
     pub(crate) fn is_usable(&self, host: &str) -> bool {
-        !self.is_skipped(host)
-            || self.locked.contains(host)
-                && !held(&self.given_up).contains(host)
-                && self.remote(host).is_ok_and(|it| !it.is_lost())
+        !self.is_skipped(host) || self.is_responsive(host)
+    }
+
+    /// The hosts that stay [usable](Site::is_usable) when they are skipped.
+    pub(crate) fn responsive_hosts(&self) -> BTreeSet<String> {
+        self.locked
+            .iter()
+            .filter(|host| self.is_responsive(host))
+            .cloned()
+            .collect()
+    }
+
+    fn is_responsive(&self, host: &str) -> bool {
+        self.locked.contains(host)
+            && !held(&self.given_up).contains(host)
+            && self.remote(host).is_ok_and(|it| !it.is_lost())
     }
 
     /// Whether a step's host takes it.

@@ -6,7 +6,7 @@ use agent::component::Shared;
 use agent::layout;
 use anyhow::Result;
 
-use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
+use super::apply::{ApplyOptions, Reconciler, Rotation, report_unfinished_run};
 use crate::host::environment::{Environment, Proposal};
 use crate::host::site::{KeyStore, Site};
 use crate::installers::rotate_cas;
@@ -24,7 +24,7 @@ use crate::planning::survey::Wanted;
 /// As [`apply`](fn@super::apply).
 pub fn renew(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
-    match reconciler.run(Anew::Certificates) {
+    match reconciler.run(Rotation::Certificates) {
         Ok(_) => Ok(()),
         // `apply` renews only the certificates that expire soon.
         Err(error) => Err(error.followed_by(&format!(
@@ -40,7 +40,7 @@ pub fn renew(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error
 /// As [`apply`](fn@super::apply), but no worker is skipped.
 pub fn start_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
-    reconciler.run(Anew::Authorities(Step::Trust))?;
+    reconciler.run(Rotation::Authorities(Step::Trust))?;
     inspected(wanted, &reconciler.site, |site, view| {
         rotate_cas(site, view, Step::Trust)?;
         addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
@@ -63,8 +63,8 @@ pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Res
     environment.propose(&Proposal::FinishCaRotation)?;
     report_unfinished_run(wanted, environment);
     let mut reconciler = Reconciler::new(wanted, ApplyOptions::default(), site);
-    reconciler.run(Anew::Authorities(Step::Use))?;
-    reconciler.run(Anew::Authorities(Step::Forget))?;
+    reconciler.run(Rotation::Authorities(Step::Use))?;
+    reconciler.run(Rotation::Authorities(Step::Forget))?;
     inspected(wanted, &reconciler.site, |site, view| {
         authorities::forget_published(site)?;
         rotate_cas(site, view, Step::Use)
@@ -77,12 +77,12 @@ pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Res
 /// As [`apply`](fn@super::apply), but skipped workers are only reported in a notice.
 pub fn rotate_encryption(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
-    reconciler.run(Anew::Encryption(Step::Trust))?;
-    reconciler.run(Anew::Encryption(Step::Use))?;
+    reconciler.run(Rotation::Encryption(Step::Trust))?;
+    reconciler.run(Rotation::Encryption(Step::Use))?;
     inspected(wanted, &reconciler.site, |site, view| {
         authorities::encrypt_anew(site, &KeyStore::of(view))
     })?;
-    reconciler.run(Anew::Encryption(Step::Forget)).map(drop)
+    reconciler.run(Rotation::Encryption(Step::Forget)).map(drop)
 }
 
 /// Signs service account tokens with a new key. The old one stays valid until [`finish_service_account_rotation`].
@@ -94,8 +94,8 @@ pub fn start_service_account_rotation(
     environment: &Environment<'_>,
 ) -> Result<(), Error> {
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
-    reconciler.run(Anew::ServiceAccounts(Step::Trust))?;
-    reconciler.run(Anew::ServiceAccounts(Step::Use))?;
+    reconciler.run(Rotation::ServiceAccounts(Step::Trust))?;
+    reconciler.run(Rotation::ServiceAccounts(Step::Use))?;
     inspected(wanted, &reconciler.site, |site, view| {
         addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
     })
@@ -129,7 +129,7 @@ pub fn finish_service_account_rotation(
         )));
     }
     reconciler
-        .run(Anew::ServiceAccounts(Step::Forget))
+        .run(Rotation::ServiceAccounts(Step::Forget))
         .map(drop)
 }
 

@@ -25,7 +25,7 @@ pub(crate) use self::manifests::with_installed_bundles;
 pub use self::options::Options;
 pub use self::rehearsal::rehearse;
 pub use self::status::{PlatformStatus, status};
-use super::apply::{Anew, Reconciler, wait_until_serving};
+use super::apply::{Reconciler, Rotation, wait_until_serving};
 use super::backup::Recipients;
 use crate::backup::destination;
 use crate::backup::platform::offsite::Repository;
@@ -78,11 +78,11 @@ pub fn rotate(
     if options.platform.rotate.contains(&Secret::Cas) {
         for step in [Step::Trust, Step::Use, Step::Forget] {
             reconciler.options.platform.changes_trust = step != Step::Use;
-            let result = reconciler.run(Anew::Authorities(step));
+            let result = reconciler.run(Rotation::Authorities(step));
             result.map_err(|it| it.followed_by("The old CAs may still be trusted: run `provisioner platform rotate cas` again."))?;
         }
     } else {
-        reconciler.run(Anew::Nothing)?;
+        reconciler.run(Rotation::Nothing)?;
     }
     Ok(wait_until_serving(wanted, &reconciler.site).context("all secrets are replaced")?)
 }

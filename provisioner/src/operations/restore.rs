@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 pub use self::claims::{ClaimRestore, restore_claims};
 pub use self::volumes::RestoredVolumes;
 use super::Departures;
-use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
+use super::apply::{ApplyOptions, Reconciler, Rotation, report_unfinished_run};
 use super::credentials::{Revoked, accounts};
 use crate::backup::archive::Backup;
 use crate::backup::trial;
@@ -137,7 +137,7 @@ pub fn restore(
     reconciler.revoked = revoked;
     let end = joined
         .map_err(Error::from)
-        .and_then(|()| reconciler.run(Anew::Nothing));
+        .and_then(|()| reconciler.run(Rotation::Nothing));
     // API servers of a newer release would rewrite the restored data.
     let rolls_back = record::reached(&view).is_some_and(|it| it > wanted.spec.version.minor);
     if let Err(error) = &end {
