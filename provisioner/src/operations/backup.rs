@@ -103,8 +103,8 @@ pub(crate) fn create_on_leader(
     Ok(Some(created))
 }
 
-/// Adds a restore point to the directory of [`VolumeOptions`], whose retention is ignored. Any backup file of that directory that
-/// has volumes opens it.
+/// Adds a restore point to the directory of [`VolumeOptions`], whose retention is ignored. The restore point has no backup file of its
+/// own. To restore it, use any of that directory's backup files that includes volumes: each holds the repository's password.
 ///
 /// # Errors
 /// If no master is reachable, or the directory cannot be written.
