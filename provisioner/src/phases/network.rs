@@ -56,6 +56,13 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
             plan.steps.push(step.alone());
         }
     }
+    // Only an API server can drain a worker, and the pods stay reachable at the old address until one responds.
+    if view.is_api_unknown() && view.workers().count() > 1 {
+        for seen in view.workers() {
+            let moves = take_move(view, &seen.host.name, plan);
+            plan.defer("an API server responds", |plan| plan.steps.extend(moves));
+        }
+    }
 }
 
 /// Removes and returns the steps that move a host's pod network to its new address, so that they can follow its drain.
