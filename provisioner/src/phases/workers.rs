@@ -43,7 +43,10 @@ fn plan_hosts(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut P
     nodes::plan_ready(phase, view, plan);
     let takes_pods = |seen: &&Seen<'_>| node(seen).is_some_and(|it| it.vacated || !it.cordoned);
     let mut turns = 0;
-    for seen in view.workers() {
+    // A worker that an interrupted run left drained returns first, because the next drain needs its room.
+    let mut workers = Vec::from_iter(view.workers());
+    workers.sort_by_key(|seen| !node(seen).is_some_and(|node| node.vacated && node.is_up));
+    for seen in workers {
         let Some(node) = node(&seen) else { continue };
         plan_repairs(phase, view, seen, plan);
         let mut first = plan.steps.len();
