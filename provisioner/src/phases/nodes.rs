@@ -139,7 +139,8 @@ pub(crate) fn plan_departures(
     plan: &mut Plan,
 ) {
     let placements = placement::departures(view, cluster);
-    for record in &view.leaving {
+    for records in view.leaving_by_host() {
+        let record = &records[0];
         let name = &record.name;
         let step = |what: &str, action| removal_step(phase, view, record, what, action);
         let abandoned = view.abandoned.contains(name);
@@ -161,13 +162,21 @@ pub(crate) fn plan_departures(
                     .interrupting(&lost_with(view, name, &moved))
             });
         }
-        plan_host_removal(phase, view, record, plan);
+        plan_host_removal(phase, view, records, plan);
     }
 }
 
 /// Adds the steps that take a leaving host out of etcd and reset it. An edge host has no Node, and needs only these.
-pub(super) fn plan_host_removal(phase: Phase, view: &View<'_>, record: &Record, plan: &mut Plan) {
-    plan.steps.extend(etcd::departure(phase, view, record));
+pub(super) fn plan_host_removal(
+    phase: Phase,
+    view: &View<'_>,
+    records: &[Record],
+    plan: &mut Plan,
+) {
+    for record in records {
+        plan.steps.extend(etcd::departure(phase, view, record));
+    }
+    let record = &records[0];
     if !view.abandoned.contains(&record.name) {
         let reset = removal_step(
             phase,

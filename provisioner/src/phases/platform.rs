@@ -393,8 +393,8 @@ impl Planner<'_> {
                 step.interrupting("clients that still use its address: remove that from DNS first"),
             );
         }
-        for record in &self.view.leaving {
-            nodes::plan_host_removal(Phase::HostRemoval, &self.view, record, &mut self.plan);
+        for records in self.view.leaving_by_host() {
+            nodes::plan_host_removal(Phase::HostRemoval, &self.view, records, &mut self.plan);
         }
         guard::plan_departures(Phase::Cleanup, &self.view, &mut self.plan);
     }

@@ -190,9 +190,8 @@ pub(crate) fn departures(view: &View<'_>, cluster: &ClusterPart) -> BTreeMap<Str
             .retain(|it| !cluster.is_given_up(&it.volume));
         placement
     };
-    view.leaving
-        .iter()
-        .map(|it| (it.name.clone(), place(&it.name)))
+    view.leaving_by_host()
+        .map(|records| (records[0].name.clone(), place(&records[0].name)))
         .collect()
 }
 

@@ -193,6 +193,11 @@ impl<'a> View<'a> {
         })
     }
 
+    /// The records of each leaving host. A host that is removed during a change of its address has one for each address.
+    pub(crate) fn leaving_by_host(&self) -> impl Iterator<Item = &[Record]> {
+        self.leaving.chunk_by(|one, next| one.name == next.name)
+    }
+
     /// The leaving hosts to connect to, as the operator's side knows them.
     #[must_use]
     pub(crate) fn hosts_to_reset(&self) -> Vec<Host> {
