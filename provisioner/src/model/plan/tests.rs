@@ -2,6 +2,7 @@
 
 mod addons;
 mod addresses;
+mod edits;
 mod etcd;
 mod harmless;
 mod hostile;
@@ -103,11 +104,13 @@ proptest! {
         let old = spec(files[before].0, files[before].1);
         let mut left = cut;
         for _ in 0..MOST_ROUNDS {
-            for step in world.plan(&old).steps {
-                if left > 0 {
-                    left -= 1;
-                    prop_assert_eq!(world.simulate(&step), Ok(()));
-                }
+            let steps = world.plan(&old).steps;
+            for step in steps.iter().take(left) {
+                prop_assert_eq!(world.simulate(step), Ok(()));
+            }
+            left = left.saturating_sub(steps.len());
+            if left == 0 || steps.is_empty() {
+                break;
             }
         }
         for (host, damage) in damages {
@@ -124,19 +127,17 @@ proptest! {
 /// One worker after the other, wherever it was cut off, and nobody is forgotten whose pods were sent away.
 #[test]
 fn an_upgrade_that_was_cut_off_anywhere_goes_on() {
-    for cut in 0.. {
-        let mut world = World::default();
-        settle(&mut world, &[1, 2, 3], &[11, 12]).unwrap();
-        world.release = 21;
-        let steps = world.plan(&spec(&[1, 2, 3], &[11, 12])).steps;
+    let mut before = World::default();
+    settle(&mut before, &[1, 2, 3], &[11, 12]).unwrap();
+    before.release = 21;
+    let steps = before.plan(&spec(&[1, 2, 3], &[11, 12])).steps;
+    for cut in 0..=steps.len() {
+        let mut world = before.clone();
         for step in steps.iter().take(cut) {
             world.simulate(step).unwrap();
         }
         settle(&mut world, &[1, 2, 3], &[11, 12]).unwrap();
         assert!(world.is_upgraded(), "cut off after {cut} steps");
-        if cut >= steps.len() {
-            break;
-        }
     }
 }
 

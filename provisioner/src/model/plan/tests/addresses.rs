@@ -1,36 +1,17 @@
 //! The order of steps when workers get new addresses.
 
-use std::net::IpAddr;
-
 use super::settle;
 use super::world::{World, spec};
-use crate::model::state::etcd::Lease;
-use crate::planning::planner;
 
 /// The steps that interrupt pods or take them away, when both workers move.
 fn steps(keeps_old_addresses: bool) -> Vec<String> {
     let mut world = World::default();
     settle(&mut world, &[1], &[11, 12]).unwrap();
     let mut spec = spec(&[1], &[11, 12]);
-    let old = Vec::from_iter(spec.workers.iter().map(|it| it.address));
-    for (worker, last) in spec.workers.iter_mut().zip([111, 112]) {
-        worker.address = IpAddr::from([10, 0, 7, last]);
+    for worker in &mut spec.workers {
+        worker.address = world.give_new_address(&worker.name, keeps_old_addresses);
     }
-    let addresses = if keeps_old_addresses {
-        old.clone()
-    } else {
-        Vec::new()
-    };
-    world.tamper = Box::new(move |_, facts| facts.machine.addresses.clone_from(&addresses));
-    let plan = world.look(&spec, |view| {
-        let lease = |address| Lease {
-            gateway: String::new(),
-            address,
-            mac: String::new(),
-        };
-        view.cluster.etcd.leases = Some(old.into_iter().map(lease).collect());
-        planner::plan(view)
-    });
+    let plan = world.plan(&spec);
     let lines = plan
         .steps
         .iter()

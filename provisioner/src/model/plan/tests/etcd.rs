@@ -1,5 +1,7 @@
 //! etcd is founded once, keeps the snapshot from before a change, and is reported as it is.
 
+use std::rc::Rc;
+
 use agent::facts::Facts;
 use serde_json::{Value, json};
 
@@ -112,7 +114,7 @@ fn masters_that_disagree_about_etcd_are_left_alone() {
     ];
     for (expected, tamper) in cases {
         let mut world = cluster();
-        world.tamper = Box::new(tamper);
+        world.tamper = Rc::new(tamper);
         let refusals = refusals(&mut world);
         assert!(refusals.contains(expected), "{expected}: {refusals}");
         assert_eq!(changes(&mut world), [], "{expected}");
@@ -143,7 +145,7 @@ fn keys_are_read_before_any_master_waits_for_a_quorum() {
     for host in ["h1", "h2", "h3"] {
         world.stop_member(host);
     }
-    world.tamper = Box::new(|host, facts| facts.certificates.retain(|_, _| host != "h2"));
+    world.tamper = Rc::new(|host, facts| facts.certificates.retain(|_, _| host != "h2"));
     let steps = world.plan(&spec(&MASTERS, &[11])).steps;
     let is_read = matches!(steps[0].action, Action::Etcd(Change::ReadKeys));
     assert!(is_read && steps[0].alone, "{steps:?}");
@@ -152,7 +154,7 @@ fn keys_are_read_before_any_master_waits_for_a_quorum() {
 #[test]
 fn a_log_directory_without_log_files_is_no_data() {
     let mut world = cluster();
-    world.tamper = Box::new(|host, facts| {
+    world.tamper = Rc::new(|host, facts| {
         let found = if host == "h2" { "" } else { "0-0.wal\n" };
         answer(facts, "etcd-log-file", found);
     });
@@ -197,7 +199,7 @@ fn a_restore_may_roll_back_but_is_refused_for_what_would_stop_the_masters_from_s
     settle(&mut world, &MASTERS, &[11]).unwrap();
     world.release = 20;
     assert_eq!(restore_blockers(&mut world, "`version`"), [""; 0]);
-    world.tamper = Box::new(|host, facts| {
+    world.tamper = Rc::new(|host, facts| {
         facts.machine.clock_ms = if host == "h2" { 60_000 } else { 0 };
     });
     assert_eq!(restore_blockers(&mut world, "clock").len(), 1);
@@ -205,10 +207,11 @@ fn a_restore_may_roll_back_but_is_refused_for_what_would_stop_the_masters_from_s
 
 #[test]
 fn the_kept_snapshot_survives_a_resumed_upgrade_and_a_rollback() {
+    let mut before = cluster();
+    before.release = 21;
+    let plan = before.plan(&spec(&MASTERS, &[11]));
     for (cut, rolls_back) in (0..).flat_map(|cut| [(cut, false), (cut, true)]) {
-        let mut world = cluster();
-        world.release = 21;
-        let plan = world.plan(&spec(&MASTERS, &[11]));
+        let mut world = before.clone();
         let mut steps = plan.steps.iter().filter(|it| it.phase_id != Phase::Workers);
         let Some(last) = steps.nth(cut).filter(|it| it.phase_id != Phase::AddOns) else {
             break;
@@ -247,7 +250,7 @@ fn the_next_change_keeps_a_new_snapshot_and_an_older_provisioners_upgrade_keeps_
 #[test]
 fn an_older_clusters_permissions_are_replaced() {
     let mut world = cluster();
-    world.tamper = Box::new(|_, facts| answer(facts, "etcd-accounts", "1\n"));
+    world.tamper = Rc::new(|_, facts| answer(facts, "etcd-accounts", "1\n"));
     assert_eq!(changes(&mut world), [("h1".to_owned(), Change::Accounts)]);
 }
 
@@ -257,7 +260,7 @@ fn all_but_the_newest_two_old_data_directories_are_pruned() {
     let foreign = [format!("{DATA}.before-the-move"), DATA.to_owned()];
     let listed = [&[3, 1, 4, 2].map(old)[..], &foreign].concat().join("\n");
     let mut world = cluster();
-    world.tamper = Box::new(move |host, facts| {
+    world.tamper = Rc::new(move |host, facts| {
         if host == "h2" {
             answer(facts, "etcd-old-data", &listed);
         }
@@ -276,7 +279,7 @@ fn status_names_alarms_and_a_nearly_full_database() {
     assert_eq!(healthy.alarms, Some(Vec::new()));
     assert_eq!(healthy.details()[0], "h1: 1 of 2048 MiB, 0 MiB in use");
 
-    world.tamper = Box::new(raise("memberID:2 alarm:NOSPACE "));
+    world.tamper = Rc::new(raise("memberID:2 alarm:NOSPACE "));
     let full = report(&mut world);
     assert_eq!(full.alarms.unwrap(), ["NOSPACE"]);
     assert!(
@@ -286,7 +289,7 @@ fn status_names_alarms_and_a_nearly_full_database() {
     );
 
     let small = "Environment=A=b ETCD_QUOTA_BACKEND_BYTES=1200000\n";
-    world.tamper = Box::new(|_, facts| answer(facts, "etcd-environment", small));
+    world.tamper = Rc::new(|_, facts| answer(facts, "etcd-environment", small));
     assert!(
         report(&mut world).problems[0]
             .what
@@ -304,7 +307,7 @@ fn a_missing_or_garbled_answer_of_etcd_is_unknown_and_not_empty() {
         "{\"members\": [{\"ID\"",
     ] {
         let mut world = cluster();
-        world.tamper = Box::new(move |_, facts| {
+        world.tamper = Rc::new(move |_, facts| {
             answer(facts, "etcd-members", text);
             answer(facts, "etcd-status", text);
         });
@@ -318,10 +321,10 @@ fn a_missing_or_garbled_answer_of_etcd_is_unknown_and_not_empty() {
 #[test]
 fn only_an_alarm_that_came_with_a_snapshot_is_cleared_by_apply() {
     let mut world = cluster();
-    world.tamper = Box::new(raise("memberID:99 alarm:NOSPACE "));
+    world.tamper = Rc::new(raise("memberID:99 alarm:NOSPACE "));
     assert_eq!(changes(&mut world), [("h1".to_owned(), Change::Disarm)]);
     for alarm in ["memberID:2 alarm:NOSPACE ", "memberID:99 alarm:CORRUPT "] {
-        world.tamper = Box::new(raise(alarm));
+        world.tamper = Rc::new(raise(alarm));
         assert_eq!(changes(&mut world), []);
     }
 }
@@ -342,9 +345,9 @@ fn defragmentation_takes_the_leader_last_and_spares_a_degraded_cluster() {
             .unwrap_err()
             .contains("h3 does not respond")
     );
-    world.tamper = Box::new(raise("memberID:2 alarm:NOSPACE "));
+    world.tamper = Rc::new(raise("memberID:2 alarm:NOSPACE "));
     assert_eq!(plan(&mut world), Ok(("h2 h1".to_owned(), Some(900))));
-    world.tamper = Box::new(raise("memberID:2 alarm:CORRUPT "));
+    world.tamper = Rc::new(raise("memberID:2 alarm:CORRUPT "));
     assert!(plan(&mut world).unwrap_err().contains("CORRUPT"));
 }
 
@@ -363,7 +366,7 @@ fn an_automatic_defragmentation_that_freed_too_little_is_not_repeated_at_once() 
         (false, 90, 10, Some(20), true, false),
     ] {
         let now = world.now;
-        world.tamper = Box::new(move |host, facts| {
+        world.tamper = Rc::new(move |host, facts| {
             edit(facts, "etcd-status", |it| {
                 it["dbSizeQuota"] = json!(100);
                 it["dbSize"] = json!(size);

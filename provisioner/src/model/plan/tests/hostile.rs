@@ -1,6 +1,7 @@
 //! Plans for a cluster whose tenant has broken something, or makes its hosts lie.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use agent::facts::{CommandFact, Facts};
 
@@ -34,7 +35,7 @@ fn answer(facts: &mut Facts, question: &str, stdout: &str) {
 fn with_forged_list(liar: &'static str) -> World {
     let list = World::default().look(&spec(&[1], &[11, 12, 99]), |view| record::list(view, &[]));
     let mut world = cluster();
-    world.tamper = Box::new(move |host, facts| {
+    world.tamper = Rc::new(move |host, facts| {
         if host == liar {
             answer(
                 facts,
@@ -82,7 +83,7 @@ fn an_answer_that_is_missing_or_unparsable_is_not_taken_for_empty() {
         ("manifests", Some("{")),
     ] {
         let mut world = cluster();
-        world.tamper = Box::new(move |_, facts| match text {
+        world.tamper = Rc::new(move |_, facts| match text {
             Some(text) => answer(facts, question, text),
             None => drop(facts.commands.remove(question)),
         });
@@ -98,7 +99,7 @@ fn an_answer_that_is_missing_or_unparsable_is_not_taken_for_empty() {
 fn what_depends_on_a_silent_api_server_is_shown_and_not_executed() {
     let mut world = cluster();
     world.suffer(0, super::Damage::Stopped);
-    world.tamper = Box::new(|_, facts| {
+    world.tamper = Rc::new(|_, facts| {
         facts.commands.retain(|name, _| name == "hosts");
         facts
             .files
@@ -118,7 +119,7 @@ fn what_depends_on_a_silent_api_server_is_shown_and_not_executed() {
 #[test]
 fn a_deleted_node_and_deleted_images_come_back() {
     let mut world = cluster();
-    world.tamper = Box::new(|host, facts| match host {
+    world.tamper = Rc::new(|host, facts| match host {
         "h1" => {
             let nodes = facts.answer("nodes").unwrap().replace("h12", "other");
             answer(facts, "nodes", &nodes);

@@ -15,12 +15,13 @@ fn interrupt(
     prepare: fn(&mut World),
     check: impl Fn(&World),
 ) {
+    let mut before = World::default();
+    before.release = 34;
+    converge(&mut before, old).unwrap();
+    prepare(&mut before);
+    let steps = before.plan(new).steps;
     for cut in 1.. {
-        let mut world = World::default();
-        world.release = 34;
-        converge(&mut world, old).unwrap();
-        prepare(&mut world);
-        let steps = world.plan(new).steps;
+        let mut world = before.clone();
         for step in &steps[..cut] {
             assert_eq!(world.simulate(step), Ok(()), "{}: {}", step.host, step.what);
         }

@@ -1,6 +1,7 @@
 //! Default deny, WireGuard and peer lists, on new and existing clusters.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use config::cluster::ClusterSpec;
 use config::guard::InboundMode;
@@ -202,7 +203,7 @@ fn a_guard_that_runs_but_does_not_follow_its_files_is_reported_and_reloaded() {
         ("confirmed", "rolled-back"),
     ] {
         let mut world = cluster(false);
-        world.tamper = Box::new(move |host, facts| {
+        world.tamper = Rc::new(move |host, facts| {
             let status = &mut facts.commands.get_mut("guard").unwrap().stdout;
             if host == "h12" {
                 *status = status.replace(old, new);
@@ -223,7 +224,7 @@ fn a_guard_that_runs_but_does_not_follow_its_files_is_reported_and_reloaded() {
 #[test]
 fn protection_is_never_lost_silently_and_the_operator_is_not_locked_out() {
     let (mut world, mut spec) = (cluster(false), file());
-    world.tamper = Box::new(|_, facts| facts.setup.ssh_client = "10.0.0.9".parse().ok());
+    world.tamper = Rc::new(|_, facts| facts.setup.ssh_client = "10.0.0.9".parse().ok());
     for (listed, is_blocked) in [("10.0.0.8/31", false), ("10.0.0.8", true)] {
         spec.firewall.ssh_from = Some(vec![listed.parse().unwrap()]);
         assert_eq!(
@@ -244,7 +245,7 @@ fn protection_is_never_lost_silently_and_the_operator_is_not_locked_out() {
 fn cluster_dns_may_use_a_name_server_that_is_closed_to_pods() {
     let (mut world, mut spec) = (cluster(false), file());
     let servers = ["169.254.0.53", "10.0.0.53", "192.0.2.53"];
-    world.tamper = Box::new(move |_, facts| {
+    world.tamper = Rc::new(move |_, facts| {
         facts.setup.name_servers = servers.map(|it| it.parse().unwrap()).into()
     });
     spec.firewall.pods.deny = vec!["10.0.0.0/24".parse().unwrap()];
@@ -257,7 +258,7 @@ fn cluster_dns_may_use_a_name_server_that_is_closed_to_pods() {
 fn a_cloned_host_does_not_take_the_tunnel_of_its_original() {
     let mut world = cluster(false);
     let [clone, original] = [11, 12].map(|it| String::from(PublicKey([it; 32])));
-    world.tamper = Box::new(move |_, facts| {
+    world.tamper = Rc::new(move |_, facts| {
         let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
         *report = report.replace(&clone, &original);
     });
@@ -276,7 +277,7 @@ fn a_cloned_host_does_not_take_the_tunnel_of_its_original() {
 fn a_host_with_a_new_key_is_named() {
     let mut world = cluster(false);
     let [old, new] = [12, 99].map(|it| String::from(PublicKey([it; 32])));
-    world.tamper = Box::new(move |_, facts| {
+    world.tamper = Rc::new(move |_, facts| {
         let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
         *report = report.replace(&old, &new);
     });
@@ -338,7 +339,7 @@ fn reachable_hosts_get_routers_and_keys_while_a_master_is_dead() {
     spec.routers[0].addresses = vec!["10.0.0.99".parse().unwrap()];
     let [dead, old, new] = [1, 12, 99].map(|it| String::from(PublicKey([it; 32])));
     let key = new.clone();
-    world.tamper = Box::new(move |_, facts| {
+    world.tamper = Rc::new(move |_, facts| {
         let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
         *report = report.replace(&old, &key);
     });

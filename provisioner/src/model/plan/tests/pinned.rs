@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::rc::Rc;
 
 use serde_json::json;
 
@@ -104,7 +105,7 @@ fn an_etcd_member_that_lost_its_data() {
 #[test]
 fn an_api_server_that_does_not_respond() {
     let mut world = cluster(&[1], &[11, 12]);
-    world.tamper = Box::new(|_, facts| {
+    world.tamper = Rc::new(|_, facts| {
         let is_api = |name: &str| matches!(name, "nodes" | "manifests" | "version");
         facts.commands.retain(|name, _| !is_api(name));
     });

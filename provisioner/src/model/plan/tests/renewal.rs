@@ -1,5 +1,7 @@
 //! Certificates over the years.
 
+use std::rc::Rc;
+
 use super::world::{World, spec};
 use super::{settle, told};
 use crate::model::pki::DAY;
@@ -56,7 +58,7 @@ fn an_upgrade_renews_everything() {
 fn a_certificate_that_expires_with_its_ca_is_not_renewed_in_every_round() {
     let (mut world, _) = cluster();
     world.now += 300 * DAY;
-    world.tamper = Box::new(|_, facts| {
+    world.tamper = Rc::new(|_, facts| {
         let ends = facts
             .certificates
             .values()

@@ -1,10 +1,13 @@
 //! Hosts that do at once what a step does to real ones, and object to what real ones would refuse.
 
+mod network;
 mod registry;
 mod tunnels;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::rc::Rc;
 
 use agent::component::{Authority, Content, Shared};
 use agent::facts::{CommandFact, Facts, FileFact};
@@ -14,12 +17,16 @@ use agent::sha256;
 use config::cluster::ClusterSpec;
 use serde_json::json;
 
+use self::network::HostNetwork;
+pub(super) use self::volumes::MoveProgress;
+use self::volumes::SimulatedStorage;
 use super::Damage;
 use crate::backup::kept;
 use crate::model::plan::action::AddonChange;
 use crate::model::plan::difference;
 use crate::model::plan::{Action, Known, Phase, Plan, Step, View};
 use crate::model::render::etcd::{DATA, MEMBER, SEALED, WAL};
+use crate::model::render::flannel;
 use crate::model::stack::Stack;
 use crate::model::state::Record;
 use crate::model::state::etcd::Member;
@@ -31,6 +38,7 @@ use crate::planning::preflight;
 const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
 
 /// A node, and what its pods have been through.
+#[derive(Clone)]
 struct Node {
     release: u16,
     vacated: bool,
@@ -38,7 +46,12 @@ struct Node {
 
 type Tamper = dyn Fn(&str, &mut Facts);
 
+#[derive(Clone)]
 pub(super) struct World {
+    networks: BTreeMap<String, HostNetwork>,
+    pub(super) storage: SimulatedStorage,
+    /// The workers of the file that had a Node when the last plan was made.
+    established: BTreeSet<String>,
     hosts: BTreeMap<String, Facts>,
     /// What files hold, by host and path.
     texts: BTreeMap<(String, String), String>,
@@ -71,13 +84,16 @@ pub(super) struct World {
     /// Whether the bundle is from a release without default deny.
     pub(super) has_old_binaries: bool,
     /// Changes what hosts report.
-    pub(super) tamper: Box<Tamper>,
+    pub(super) tamper: Rc<Tamper>,
 }
 
 impl Default for World {
     fn default() -> Self {
         Self {
             release: 20,
+            networks: BTreeMap::new(),
+            storage: SimulatedStorage::default(),
+            established: BTreeSet::new(),
             hosts: BTreeMap::new(),
             texts: BTreeMap::new(),
             members: Vec::new(),
@@ -97,7 +113,7 @@ impl Default for World {
             kept: None,
             has_wireguard: false,
             has_old_binaries: false,
-            tamper: Box::new(|_, _| {}),
+            tamper: Rc::new(|_, _| {}),
         }
     }
 }
@@ -121,10 +137,6 @@ pub(super) fn spec_with(masters: &[u8], workers: &[u8], more: &str) -> ClusterSp
          dns: {{zone: k8s.example.org}}\nrouters: [{{name: edge-1, addresses: [10.0.0.11]}}]\n{more}"
     );
     ClusterSpec::parse(&text, Path::new("/cluster.yaml")).unwrap()
-}
-
-fn address(host: &str) -> String {
-    format!("10.0.7.{}", host.trim_start_matches('h'))
 }
 
 pub(super) fn file(text: &str) -> FileFact {
@@ -162,6 +174,11 @@ impl World {
         let spec = &spec;
         let mut stack = Stack::choose(spec, &BTreeMap::new()).unwrap();
         stack.has_old_binaries = self.has_old_binaries;
+        if self.storage.is_enabled {
+            stack
+                .versions
+                .insert("restic".to_owned(), "0.18.0".to_owned());
+        }
         let mut items = stack.items(spec);
         items.extend(crate::model::render::addons::enabled(spec, &stack).flat_map(|it| it.items()));
         let item = |it: &&str| {
@@ -174,10 +191,23 @@ impl World {
         let images = ["pause", "dns", "ingress"].map(image).into();
         let mut facts = BTreeMap::new();
         self.file = spec.hosts().map(|(_, host)| host.name.clone()).collect();
+        self.established = self
+            .nodes
+            .keys()
+            .filter(|name| self.file.contains(*name))
+            .cloned()
+            .collect();
         for (_, host) in spec.hosts() {
+            let network = self
+                .networks
+                .entry(host.name.clone())
+                .or_insert_with(|| HostNetwork::new(host.address));
+            let addresses = network.addresses();
             self.hosts.entry(host.name.clone()).or_default();
             let mut own = self.hosts[&host.name].clone();
+            own.machine.addresses = addresses;
             own.commands = self.answers(&host.name);
+            self.storage.report_inventory(&host.name, &mut own);
             self.report_isolation(&host.name, &mut own);
             (self.tamper)(&host.name, &mut own);
             facts.insert(host.name.clone(), own);
@@ -185,8 +215,9 @@ impl World {
         let mut view = View::new(spec, &stack, &images, &facts, self.items.clone(), self.now);
         self.inventory.extend(Record::all(spec));
         view.inventory.clone_from(&self.inventory);
-        view.part.cluster_mut().unwrap().registry =
-            spec.registry.as_ref().map(|_| self.registry.clone());
+        let cluster = view.part.cluster_mut().unwrap();
+        self.offer_volume_sources(cluster);
+        cluster.registry = spec.registry.as_ref().map(|_| self.registry.clone());
         view.abandoned.clone_from(&self.abandoned);
         let problems = preflight::problems(&view, 0);
         self.lost_etcd = problems
@@ -208,6 +239,15 @@ impl World {
 
     pub(super) fn files(&mut self, host: &str) -> &mut BTreeMap<String, FileFact> {
         &mut self.hosts.get_mut(host).unwrap().files
+    }
+
+    /// Stops the API server on every master.
+    pub(super) fn stop_api_servers(&mut self) {
+        for facts in self.hosts.values_mut() {
+            if let Some(unit) = facts.units.get_mut("kube-apiserver.service") {
+                "failed".clone_into(&mut unit.state);
+            }
+        }
     }
 
     /// Stops a host's member of etcd.
@@ -323,10 +363,8 @@ impl World {
             ("etcd-status", status.to_string()),
             ("etcd-environment", "Environment=\n".to_owned()),
             ("etcd-accounts", key("/gatehouse/accounts")),
-            (
-                "etcd-network",
-                key(crate::model::render::flannel::NETWORK_KEY),
-            ),
+            ("etcd-network", key(flannel::NETWORK_KEY)),
+            ("etcd-subnets", self.list_leases()),
             ("nodes", json!({"items": nodes}).to_string()),
             (
                 "manifests",
@@ -334,6 +372,14 @@ impl World {
             ),
         ] {
             answers.insert(name.to_owned(), ended(text));
+        }
+        if self.storage.is_enabled {
+            answers.insert("claims".to_owned(), ended(self.storage.list_volumes()));
+        }
+        if !self.runs(host, "kube-apiserver.service") {
+            for query in ["version", "claims", "nodes", "manifests"] {
+                answers.remove(query);
+            }
         }
         answers
     }
@@ -353,12 +399,8 @@ impl World {
                 .filter(|it| self.file.contains(*it) && self.runs(it, "nodeguard.service"))
             {
                 let peers = &self.texts[&(guard.clone(), PEERS.to_owned())];
-                let quoted = [
-                    format!("{}\"", address(host)),
-                    format!("{}\n", address(host)),
-                ];
                 ensure(
-                    quoted.iter().any(|it| peers.contains(it)),
+                    self.is_admitted(host, peers),
                     &format!("{guard} shuts it out"),
                 )?;
             }
@@ -393,9 +435,17 @@ impl World {
                 difference::make(component, change, &known, facts);
                 match component.name {
                     "etcd" => self.start_member(host)?,
+                    "flannel" if change.restart => self.start_flannel(host)?,
                     "kube-apiserver" => drop(self.api.insert(host.to_owned(), self.release)),
                     "registrar" => self.start_registrar(host)?,
                     "kubelet" => {
+                        if self
+                            .nodes
+                            .get(host)
+                            .is_some_and(|node| node.release != self.release)
+                        {
+                            self.interrupt_pods(host)?;
+                        }
                         if let Some(node) = self.nodes.get_mut(host) {
                             node.release = self.release;
                         }
@@ -436,7 +486,9 @@ impl World {
                 self.nodes.get_mut(host).ok_or("no node")?.vacated = false;
             }
             Action::Node(nodes::Change::Settle | nodes::Change::Serve) => {}
-            Action::Node(nodes::Change::Drain | nodes::Change::Delete) => {
+            Action::Node(nodes::Change::Drain) => drop(self.nodes.remove(host)),
+            Action::Node(nodes::Change::Delete) => {
+                ensure(self.abandoned.contains(host), "it could have been drained")?;
                 self.nodes.remove(host);
             }
             Action::Node(nodes::Change::DeleteUnlisted) => {
@@ -446,8 +498,9 @@ impl World {
             Action::Addon(name, change) => self.change_addon(name, change)?,
             Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),
             Action::Restart("kubelet.service") => {}
+            Action::Restart(flannel::UNIT) => self.start_flannel(host)?,
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),
-            Action::Volume(_) => {}
+            Action::Volume(change) => self.change_volumes(host, change, MoveProgress::Complete)?,
             Action::Resize => self.resize(host)?,
             Action::Maintain(_) | Action::Platform(_) => {
                 unreachable!("`apply` does not plan these")
@@ -457,15 +510,27 @@ impl World {
                 let is_member = self
                     .members
                     .iter()
-                    .any(|it| it.peers[0].contains(&address(host)));
+                    .any(|it| it.peers[0] == self.peer_url(host));
                 ensure(
                     !is_member && !self.nodes.contains_key(host),
                     "it still belongs to the cluster",
                 )?;
                 self.empty(host);
+                self.release_subnet(host);
             }
         }
-        Ok(())
+        self.check_volumes()
+    }
+
+    /// Fails if a step interrupts the pods of a worker that could have been drained first. That takes another worker that stays in
+    /// the cluster. One that joins in the same plan does not count, because the routers do not know it yet.
+    fn interrupt_pods(&self, host: &str) -> Result<(), String> {
+        let has_pods = self.nodes.get(host).is_some_and(|node| !node.vacated);
+        let can_drain = self.established.iter().any(|other| other != host);
+        ensure(
+            !has_pods || !can_drain,
+            "it interrupts pods that could have been drained first",
+        )
     }
 
     fn change_addon(&mut self, name: &str, change: &AddonChange) -> Result<(), String> {
@@ -493,7 +558,7 @@ impl World {
     fn resize(&mut self, host: &str) -> Result<(), String> {
         let (voters, well) = self.quorum();
         match self.nodes.get(host) {
-            Some(node) => ensure(node.vacated || self.nodes.len() == 1, "it is not drained")?,
+            Some(_) => self.interrupt_pods(host)?,
             None => ensure(voters == well, "an etcd member is unhealthy")?,
         }
         self.resized.insert(host.to_owned());
@@ -514,7 +579,7 @@ impl World {
             let folder = FileFact::Folder { empty: false };
             facts.files.insert(path.to_owned(), folder);
         }
-        let url = url(host);
+        let url = self.peer_url(host);
         let own = self.members.iter_mut().find(|it| it.peers[0] == url);
         host.clone_into(&mut own.ok_or("it is no member")?.name);
         Ok(())
@@ -528,7 +593,10 @@ impl World {
         ) {
             ensure(self.answers_etcd(), "etcd does not answer")?;
         }
-        let index = self.members.iter().position(|it| it.peers[0] == url(host));
+        let index = self
+            .members
+            .iter()
+            .position(|it| it.peers[0] == self.peer_url(host));
         match change {
             etcd::Change::Begin => {
                 ensure(
@@ -561,9 +629,12 @@ impl World {
                 }
                 self.members.retain(|it| it.id != *id);
             }
-            etcd::Change::Move { .. } | etcd::Change::Subnet { .. } => {
-                return Err("no host gets another address".to_owned());
+            etcd::Change::Move { id } => {
+                let peers = vec![self.peer_url(host)];
+                let member = self.members.iter_mut().find(|member| member.id == *id);
+                member.ok_or("it is no member")?.peers = peers;
             }
+            etcd::Change::Subnet { old } => self.move_subnet(host, *old)?,
             etcd::Change::Settle => ensure(voters == well, "a voter is not well")?,
             etcd::Change::Keep => {
                 let releases = || self.api.values().copied();
@@ -603,8 +674,8 @@ impl World {
         self.members.push(Member {
             id: self.last,
             name: String::new(),
-            peers: vec![url(host)],
-            clients: vec![format!("https://{}:2379", address(host))],
+            peers: vec![self.peer_url(host)],
+            clients: vec![format!("https://{}:2379", self.address(host))],
             learner,
         });
         let first_start = file("whom to join");
@@ -612,6 +683,7 @@ impl World {
     }
 
     fn empty(&mut self, host: &str) {
+        self.storage.erase_disk(host);
         self.hosts.insert(host.to_owned(), Facts::default());
         self.texts.retain(|(it, _), _| it != host);
     }
@@ -650,13 +722,10 @@ impl World {
     /// A host is gone for good.
     pub(super) fn suffer_loss(&mut self, host: &str) {
         self.hosts.remove(host);
+        self.storage.lose_disk(host);
     }
 }
 
 fn records() -> String {
     format!("{}/hosts.json", layout::STATE)
-}
-
-fn url(host: &str) -> String {
-    format!("https://{}:2380", address(host))
 }

@@ -3,7 +3,7 @@
 use config::net::IpRange;
 use registry_client::types::{Scope, Token, Zone};
 
-use super::{World, address, ensure, file};
+use super::{World, ensure, file};
 use crate::model::plan::action::RegistryChange;
 use crate::model::render::registrar::{REGISTRY_CA, TOKEN, TOKEN_IN_USE, UNIT};
 use crate::model::state::registry::Held;
@@ -15,10 +15,6 @@ pub(super) fn empty() -> Held {
         authorities: Some(CA.to_owned()),
         ..Held::default()
     }
-}
-
-fn range(host: &str) -> IpRange {
-    IpRange::single(address(host).parse().unwrap())
 }
 
 impl World {
@@ -61,7 +57,7 @@ impl World {
                     created: self.last,
                     expires: None,
                     scope: Some(Scope {
-                        addresses: vec![range(host)],
+                        addresses: vec![IpRange::single(self.address(host))],
                         ..Scope::default()
                     }),
                 });
@@ -103,7 +99,7 @@ impl World {
     }
 
     fn is_leased(&self, host: &str) -> bool {
-        let own = range(host).to_string();
+        let own = IpRange::single(self.address(host)).to_string();
         self.registry
             .zones
             .iter()
