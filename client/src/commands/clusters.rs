@@ -3,9 +3,10 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use reqwest::Method;
 use serde_json::Value;
-use tenant_api::{Cluster, OperationState, Order, Parameters, State, Undelete, Update};
+use tenant_api::{Cluster, Extensible, OperationState, Order, Parameters, State, Undelete, Update};
 
 use super::Account;
+use super::operation::known_state;
 use crate::cli::{Hosts, Target};
 use crate::output::{self, one_line, progress};
 use crate::prompt;
@@ -52,6 +53,12 @@ impl Account {
             );
         }
         let cluster = self.follow(accepted, target)?;
+        if let Extensible::Unknown(state) = &cluster.summary.state {
+            let text = format!(
+                "The cluster has the state `{state}`, which this version of gatehouse does not know. When it is ready, run `gatehouse use {name}`."
+            );
+            return self.print(&cluster, &text);
+        }
         if cluster.summary.state == State::Creating {
             return self.print(
                 &cluster,
@@ -72,7 +79,7 @@ impl Account {
 
     pub(super) fn update(&self, target: &Target, update: &Update) -> Result<()> {
         let accepted: Cluster = self.send(Method::PATCH, &[&target.cluster], update)?;
-        if accepted.summary.operation.state != OperationState::InProgress {
+        if known_state(&accepted.summary.operation)? != OperationState::InProgress {
             return self.print(
                 &accepted,
                 "The cluster is as you asked; no host had to change.",
@@ -84,7 +91,7 @@ impl Account {
 
     pub(super) fn delete(&self, target: &Target, yes: bool) -> Result<()> {
         let (name, before): (_, Cluster) = (&target.cluster, self.get(&[&target.cluster])?);
-        if ![State::Deleting, State::Deleted].contains(&before.summary.state) {
+        if before.summary.state != State::Deleting && before.summary.state != State::Deleted {
             let undo = match before.undelete_seconds {
                 0 => "That cannot be undone.".to_owned(),
                 seconds => format!("You can undo that for {}.", span(seconds)),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use reqwest::StatusCode;
-use tenant_api::{Cluster, OperationState, State};
+use tenant_api::{Cluster, Extensible, Operation, OperationState, State};
 
 use super::Account;
 use crate::api::{has_status, is_transient};
@@ -19,7 +19,7 @@ impl Account {
     /// Returns the cluster once the operation in the broker's response has succeeded, or at once if there is none.
     pub(super) fn follow(&self, mut cluster: Cluster, target: &Target) -> Result<Cluster> {
         let first = cluster.summary.operation.clone();
-        if first.state != OperationState::InProgress {
+        if known_state(&first)? != OperationState::InProgress {
             return Ok(cluster);
         }
         let (began, mut reached, mut shown) = (Instant::now(), Instant::now(), String::new());
@@ -30,7 +30,7 @@ impl Account {
                 .cloned();
             let operation = operation
                 .context("another operation has replaced this one: see `gatehouse show`")?;
-            if operation.state == OperationState::Failed {
+            if known_state(&operation)? == OperationState::Failed {
                 bail!("{}", operation.description);
             }
             if operation.description != shown {
@@ -48,8 +48,8 @@ impl Account {
                     if has_status(&error, StatusCode::NOT_FOUND)
                         && cluster.summary.state == State::Deleting =>
                 {
-                    cluster.summary.state = State::Deleted;
-                    cluster.summary.operation.state = OperationState::Succeeded;
+                    cluster.summary.state = State::Deleted.into();
+                    cluster.summary.operation.state = OperationState::Succeeded.into();
                     "The cluster is deleted".clone_into(&mut cluster.summary.operation.description);
                 }
                 Err(error) if is_transient(&error) && reached.elapsed() < MAX_OUTAGE => {
@@ -62,5 +62,17 @@ impl Account {
                 }
             }
         }
+    }
+}
+
+/// An unknown state is an error. It may be final, so that waiting would never end, and it must not pass for a success.
+pub(super) fn known_state(operation: &Operation) -> Result<OperationState> {
+    match &operation.state {
+        Extensible::Known(state) => Ok(*state),
+        Extensible::Unknown(state) => bail!(
+            "the operation has the state `{state}` ({}), which this version of gatehouse does not know: follow it with \
+             `gatehouse show`, or upgrade gatehouse",
+            operation.description
+        ),
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
-use tenant_api::{Cluster, Clusters, Plan, Plans, State, Summary};
+use tenant_api::{Cluster, Clusters, Extensible, Plan, Plans, State, Summary};
 
 use super::{Account, domains};
 use crate::api::Api;
@@ -107,10 +107,11 @@ impl Account {
 }
 
 fn remark(cluster: &Summary) -> String {
-    match (cluster.state, &cluster.restorable_until, &cluster.upgrade) {
-        (State::Creating | State::Updating | State::Deleting | State::Failed, ..) => {
-            cluster.operation.description.clone()
-        }
+    match (&cluster.state, &cluster.restorable_until, &cluster.upgrade) {
+        (
+            Extensible::Known(State::Creating | State::Updating | State::Deleting | State::Failed),
+            ..,
+        ) => cluster.operation.description.clone(),
         (_, Some(time), _) => format!("can be restored until {time}"),
         _ if !cluster.notices.is_empty() => format!("notices: {}", cluster.notices.len()),
         (.., Some(version)) => format!("can be upgraded to {version}"),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::Parameters;
+use crate::{Extensible, Parameters};
 
 /// The catalog.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -95,7 +95,8 @@ pub struct Summary {
     /// Its plan's name.
     pub plan: String,
     /// How it is.
-    pub state: State,
+    #[schema(value_type = State)]
+    pub state: Extensible<State>,
     /// Its Kubernetes version.
     pub kubernetes: String,
     /// The Kubernetes version of a newer release, if there is one.
@@ -140,7 +141,8 @@ pub struct Operation {
     /// Its ID.
     pub id: String,
     /// How far it is.
-    pub state: OperationState,
+    #[schema(value_type = OperationState)]
+    pub state: Extensible<OperationState>,
     /// What is happening, or the result.
     pub description: String,
     /// When it was accepted.

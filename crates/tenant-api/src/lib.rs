@@ -6,6 +6,7 @@
 
 mod clusters;
 mod credentials;
+mod extensible;
 mod login;
 mod traffic;
 
@@ -14,6 +15,7 @@ use utoipa::ToSchema;
 
 pub use self::clusters::*;
 pub use self::credentials::*;
+pub use self::extensible::Extensible;
 pub use self::login::*;
 pub use self::traffic::*;
 

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::Extensible;
+
 /// How users can log in, besides with an account's password.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct LoginMethods {
@@ -74,7 +76,8 @@ pub struct Membership {
     /// The account's name.
     pub name: String,
     /// What the user may do there.
-    pub role: Role,
+    #[schema(value_type = Role)]
+    pub role: Extensible<Role>,
 }
 
 /// What a user may do in an account.

@@ -102,7 +102,7 @@ impl User {
     pub(super) fn session(&self) -> tenant_api::Session {
         let membership = |(account, role): &(Arc<Account>, Role)| Membership {
             name: account.name.clone(),
-            role: *role,
+            role: (*role).into(),
         };
         tenant_api::Session {
             user: self.name.clone(),

@@ -53,7 +53,7 @@ pub(super) fn summary(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
             .plan(&shape.plan_id)
             .map_or(&shape.plan_id, |it| &it.name)
             .clone(),
-        state,
+        state: state.into(),
         kubernetes: cluster.release.kubernetes.to_string(),
         upgrade: is_behind.then(|| latest.kubernetes.to_string()),
         workers: shape.workers.max(1),
@@ -227,7 +227,8 @@ fn operation(cluster: &Cluster, operation: &Operation) -> wire::Operation {
             OperationState::InProgress => wire::OperationState::InProgress,
             OperationState::Succeeded => wire::OperationState::Succeeded,
             OperationState::Failed => wire::OperationState::Failed,
-        },
+        }
+        .into(),
         description: describe_in(cluster, operation),
         started: rfc3339_seconds(operation.started),
     }
