@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use reqwest::{Certificate, Method, StatusCode, Url};
+use reqwest::{Method, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tenant_api::Problem;
@@ -70,9 +70,7 @@ impl Api {
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT);
         if let Some(ca) = ca {
-            let roots = Certificate::from_pem_bundle(ca.as_bytes()).unwrap_or_default();
-            ensure!(!roots.is_empty(), "the CA bundle has no PEM certificate");
-            http = http.tls_certs_only(roots);
+            http = http.tls_certs_only(crate::ca::roots(ca)?);
         }
         Ok(Self {
             server,

@@ -1,10 +1,10 @@
 //! The client's files. They hold secrets, and several processes use them at once.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
@@ -61,7 +61,8 @@ pub(crate) fn read(file: &Path) -> Result<Option<Vec<u8>>> {
 }
 
 /// Replaces a file, or the target of a link, in one step. Only its owner can read a new one.
-pub(crate) fn replace(file: &Path, text: &str) -> Result<()> {
+fn replace(file: &Path, text: &str) -> Result<()> {
+    refuse_special(file)?;
     let mut file = file.to_owned();
     // Unlike `canonicalize`, this follows a link whose target does not exist yet.
     for _ in 0..MAX_LINKS {
@@ -83,9 +84,58 @@ pub(crate) fn replace(file: &Path, text: &str) -> Result<()> {
         }
         io::Result::Ok(temporary.persist(&file)?)
     };
-    write()
-        .map(drop)
-        .with_context(|| format!("cannot write {}", file.display()))
+    match write() {
+        // A mount point, such as a file that `docker run -v` passes in, cannot be replaced.
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => overwrite(&file, text),
+        result => result
+            .map(drop)
+            .with_context(|| format!("cannot write {}", file.display())),
+    }
+}
+
+/// Writes a file in place, so that its permissions apply and its links, mounts, owner and ACL stay. Only its owner can read a new one.
+///
+/// The file is never emptied. It grows before any of its old content changes, so that a full disk is noticed while that content is
+/// whole, and the old content is written back after a failure. The padding is line feeds, which YAML and JSON ignore.
+pub(crate) fn overwrite(file: &Path, text: &str) -> Result<()> {
+    refuse_special(file)?;
+    let write = || {
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false);
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let mut open = options.open(file)?;
+        let mut old = Vec::new();
+        open.read_to_end(&mut old)?;
+        let growth = vec![b'\n'; text.len().saturating_sub(old.len())];
+        let grown = open.write_all(&growth);
+        grown
+            .and_then(|()| set_content(&mut open, text.as_bytes()))
+            .inspect_err(|_| {
+                let _ = open.set_len(old.len() as u64);
+                let _ = set_content(&mut open, &old);
+            })
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))
+}
+
+fn set_content(file: &mut File, content: &[u8]) -> io::Result<()> {
+    let mut padded = content.to_vec();
+    padded.resize(content.len().max(file.metadata()?.len() as usize), b'\n');
+    file.rewind()?;
+    file.write_all(&padded)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()
+}
+
+/// A device or a pipe would lose what is written to it, and replacing one would damage the system.
+fn refuse_special(file: &Path) -> Result<()> {
+    ensure!(
+        file.is_file() || !file.exists(),
+        "cannot write {}: it is not a regular file",
+        file.display()
+    );
+    Ok(())
 }
 
 /// Writes a file that must not exist, unless it has this very text. Only its owner can read it.

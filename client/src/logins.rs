@@ -7,7 +7,7 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
 use crate::api::server_url;
-use crate::{files, tokens};
+use crate::{ca, files, tokens};
 
 const FILE: &str = "logins.json";
 
@@ -47,6 +47,12 @@ pub(crate) fn save(server: &Url, login: Login) -> Result<()> {
                 logins.current = Some(server.to_string());
             }
             logins.servers.insert(server.to_string(), login);
+            // Version 0.2.0 saved the whole file of `--ca`, with any private key in it.
+            let bundles = logins
+                .servers
+                .values_mut()
+                .filter_map(|login| login.ca.as_mut());
+            bundles.for_each(ca::keep_only_certificates);
         },
     )?;
     tokens::forget(server.as_str())

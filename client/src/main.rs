@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod ca;
 mod cli;
 mod commands;
 mod files;

@@ -173,6 +173,14 @@ pub fn text_of<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, ConfigE
     if bytes.len() > MAX_BYTES {
         return Err(ConfigErrors::whole_file(file, too_long(bytes.len())));
     }
+    decode(bytes, file)
+}
+
+/// Like [`text_of`], for a file of any length.
+///
+/// # Errors
+/// If the bytes are neither UTF-8 nor UTF-16 with a byte order mark.
+pub fn decode<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, ConfigErrors> {
     let unit: Option<fn([u8; 2]) -> u16> = match bytes {
         [0xFF, 0xFE, ..] => Some(u16::from_le_bytes),
         [0xFE, 0xFF, ..] => Some(u16::from_be_bytes),

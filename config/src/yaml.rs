@@ -59,17 +59,28 @@ fn begin(text: &mut String, depth: usize) {
 
 /// Plain where no reader of YAML 1.1 or 1.2 takes it for something else, else in double quotes as in JSON.
 fn scalar(string: &str) -> String {
+    match can_be_plain(string) {
+        true => string.to_owned(),
+        false => double_quoted(string),
+    }
+}
+
+/// Whether every reader of YAML 1.1 or 1.2 takes this text for a string even without quotes.
+#[must_use]
+pub fn can_be_plain(string: &str) -> bool {
     const WORDS: [&str; 10] = [
         "true", "false", "yes", "no", "on", "off", "null", "y", "n", "inf",
     ];
-    let plain = string.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
+    string.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && string
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
-        && !WORDS.contains(&string.to_ascii_lowercase().as_str());
-    if plain {
-        return string.to_owned();
-    }
+        && !WORDS.contains(&string.to_ascii_lowercase().as_str())
+}
+
+/// A string in double quotes, which every reader of YAML 1.1 or 1.2 reads back unchanged.
+#[must_use]
+pub fn double_quoted(string: &str) -> String {
     let mut quoted = String::from("\"");
     for c in string.chars() {
         match c {

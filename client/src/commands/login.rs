@@ -9,18 +9,12 @@ use crate::api::{Api, has_status};
 use crate::cli::{self, Global};
 use crate::logins::{self, Login};
 use crate::output::{self, one_line, progress, table, word};
-use crate::prompt;
+use crate::{ca, prompt};
 
 pub(super) fn log_in(global: &Global, options: &cli::Login) -> Result<()> {
     let (server, mut saved) = logins::find(options.url.as_deref().or(global.server.as_deref()))?;
     if let Some(file) = &options.ca {
-        let bytes =
-            std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-        saved.ca = Some(
-            config::document::text_of(&bytes, file)?
-                .trim_start_matches('\u{feff}')
-                .to_owned(),
-        );
+        saved.ca = Some(ca::read(file)?);
     }
     let mut api = Api::new(server, saved.ca.as_deref(), None)?;
     let methods: LoginMethods = api.get(&["login"])?;

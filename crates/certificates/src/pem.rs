@@ -5,17 +5,17 @@
 
 mod blocks;
 mod der;
+#[cfg(feature = "files")]
+mod files;
 mod foreign;
 #[cfg(test)]
 mod tests;
 
 use std::fmt::Write as _;
 use std::io;
-use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use daemon::files::{ReadProblem, read_with_mode};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
@@ -24,6 +24,8 @@ use x509_parser::public_key::PublicKey;
 
 pub use blocks::Fault;
 use blocks::{Block, Content, Kind, blocks};
+#[cfg(feature = "files")]
+pub use files::{read_chain, read_key, read_up_to};
 
 /// More than any chain; keeps a wrong path from filling the memory.
 pub const MAX_FILE: u64 = 1 << 20;
@@ -96,42 +98,6 @@ pub enum PemProblem {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot use the system CAs: {0}")]
 pub struct NoSystemAuthorities(pub String);
-
-/// What a file of certificates holds.
-///
-/// # Errors
-/// The file cannot be read, is longer than [`MAX_FILE`], or is no regular file.
-pub fn read_chain(path: &Path) -> Result<Vec<u8>, PemProblem> {
-    read_up_to(path, MAX_FILE)
-}
-
-/// Like [`read_chain`], for what may be longer or shorter than a chain.
-///
-/// # Errors
-/// As [`read_chain`].
-pub fn read_up_to(path: &Path, most: u64) -> Result<Vec<u8>, PemProblem> {
-    read(path, most).map(|(bytes, _)| bytes)
-}
-
-/// Like [`read_chain`], but refuses a key that every user of the machine can read.
-///
-/// # Errors
-/// As [`read_chain`], or if every user can read it.
-pub fn read_key(path: &Path) -> Result<Vec<u8>, PemProblem> {
-    let (bytes, mode) = read(path, MAX_FILE)?;
-    if mode & 0o007 != 0 {
-        return Err(PemProblem::KeyOpenToOthers { mode });
-    }
-    Ok(bytes)
-}
-
-fn read(path: &Path, most: u64) -> Result<(Vec<u8>, u32), PemProblem> {
-    read_with_mode(path, most).map_err(|problem| match problem {
-        ReadProblem::Unreadable(error) => PemProblem::Unreadable(error),
-        ReadProblem::TooLong(most) => PemProblem::TooLong { most },
-        _ => PemProblem::NotAFile,
-    })
-}
 
 /// The chain of a server or client, its own certificate first.
 ///
