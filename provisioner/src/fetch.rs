@@ -32,7 +32,7 @@ const AT_ONCE: usize = 4;
 pub(crate) enum Order {
     /// The newest patches that go with this Kubernetes, except where the lock overrides them.
     Newest(Kubernetes),
-    /// Exactly those of the lock.
+    /// Exactly those of the lock, which must have no [inconsistencies](Lock::inconsistencies).
     Locked,
 }
 
@@ -146,7 +146,7 @@ async fn bring(
         Place::Image(reference) | Place::ProgramOfImage(reference) => {
             let (path, digest) =
                 image::save(downloads, reference, lock.architecture, locked(reference)).await?;
-            digests.extend(digest.map(|it| (reference.clone(), it)));
+            digests.insert(reference.clone(), digest);
             for item in &release.items {
                 match release.place {
                     Place::Image(_) => link(&path, &place.join(item))?,
@@ -182,8 +182,7 @@ async fn published_sum(downloads: &Downloads, file: &Download) -> Result<String>
 
 /// A file's SHA-256 in what `sha256sum` wrote, in a file that holds nothing else, or in what GitHub says of a release.
 fn sum_of(sums: &str, name: &str) -> Option<String> {
-    let is_sum =
-        |it: &&str| it.len() == 64 && it.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+    let is_sum = |text: &&str| lock::is_sha256(text);
     if sums.trim_start().starts_with('{') {
         let release: Value = serde_json::from_str(sums).ok()?;
         let mut assets = release["assets"].as_array()?.iter();

@@ -168,6 +168,15 @@ fn download(args: &CreateArgs) -> anyhow::Result<bundle::Created> {
         );
         Lock::new(Architecture::OWN)
     };
+    if args.locked {
+        let problems = lock.inconsistencies();
+        ensure!(
+            problems.is_empty(),
+            "{} is incomplete or inconsistent: restore it, or run without --locked and choose versions with --with\n  {}",
+            path.display(),
+            problems.join("\n  ")
+        );
+    }
     for (name, value) in &lock.overrides {
         if args.versions.iter().all(|it| it.0 != *name) {
             output::complain(&format!(

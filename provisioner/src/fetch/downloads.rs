@@ -422,7 +422,7 @@ fn size(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |it| it.len())
 }
 
-fn sum(path: &Path) -> Result<String> {
+pub(super) fn sum(path: &Path) -> Result<String> {
     File::open(path)
         .and_then(sha256::of_all)
         .with_context(|| path.display().to_string())

@@ -15,7 +15,8 @@ use oci_client::secrets::RegistryAuth;
 use oci_client::{Client, Reference, RegistryOperation};
 use serde_json::{Value, json};
 
-use super::downloads::{Downloads, Failure, Mirrors, Rest, if_exists, retry};
+use super::downloads::{Downloads, Failure, Mirrors, Rest, if_exists, retry, sum};
+use super::lock::ARCHIVE_DIGEST;
 use crate::model::bundle::{header, image, layers};
 use crate::model::stack::official::Architecture;
 
@@ -26,15 +27,21 @@ pub(super) async fn save(
     reference: &str,
     architecture: Architecture,
     locked: Option<&str>,
-) -> Result<(PathBuf, Option<String>)> {
+) -> Result<(PathBuf, String)> {
     let path = place(downloads, reference);
     let saved = digest_in(&path);
-    let Some(internet) = downloads.internet() else {
+    // No registry can supply an image that is locked by its archive.
+    let needs_archive = locked.is_some_and(|digest| digest.starts_with(ARCHIVE_DIGEST));
+    let Some(internet) = downloads.internet().filter(|_| !needs_archive) else {
         let file = File::open(&path).with_context(|| {
             let path = path.display();
             format!("{path} is missing: create it with `docker save {reference}`")
         })?;
-        if let Some(locked) = locked.filter(|it| saved.as_deref() != Some(it)) {
+        let saved = match saved {
+            Some(digest) if !needs_archive => digest,
+            _ => format!("{ARCHIVE_DIGEST}{}", sum(&path)?),
+        };
+        if let Some(locked) = locked.filter(|locked| saved != *locked) {
             bail!(
                 "{}: is not the locked image {locked}: download that, or run without --locked",
                 path.display()
@@ -58,7 +65,7 @@ pub(super) async fn save(
         let pulled = pull(downloads, &client, &asked, reference, &digest, &path);
         pulled.await.with_context(|| asked.to_string())?;
     }
-    Ok((path, Some(digest)))
+    Ok((path, digest))
 }
 
 /// Whether the tag exists.

@@ -6,13 +6,15 @@ use config::cluster::Version;
 use serde::{Deserialize, Serialize};
 
 use crate::model::bundle::check_word;
-use crate::model::stack::components::{self, Inclusion};
-use crate::model::stack::official::{self, Architecture, Kubernetes};
+use crate::model::stack::components::{self, Component, Inclusion};
+use crate::model::stack::official::{self, Architecture, Kubernetes, Place};
 
 const FORMAT: u32 = 1;
 /// The overrides that are no version.
 const DEFAULT: &str = "default";
 const NONE: &str = "none";
+/// Starts the digest of an image whose archive records no manifest digest. The SHA-256 of the whole archive follows.
+pub(super) const ARCHIVE_DIGEST: &str = "archive-sha256:";
 
 /// What a bundle was made of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +36,14 @@ pub(super) enum Choice {
     Exactly(String),
     /// This one, or a later patch.
     AtLeast(Version),
+}
+
+impl Choice {
+    /// An override that names only a minor version stands for any of its patches.
+    fn of_override(version: &str) -> Self {
+        Version::parse(&format!("{version}.0"))
+            .map_or_else(|_| Self::Exactly(version.to_owned()), Self::AtLeast)
+    }
 }
 
 impl Lock {
@@ -63,6 +73,66 @@ impl Lock {
             .chain(&lock.overrides)
             .try_for_each(|(name, version)| check(name, version))?;
         Ok(lock)
+    }
+
+    /// The reasons why this lock does not determine a bundle, which `--locked` requires. There are none if every required
+    /// component has a version, the versions agree with the overrides, and the digests are those of exactly these versions' files.
+    pub(crate) fn inconsistencies(&self) -> Vec<String> {
+        let components = components::all().iter();
+        let mut found =
+            Vec::from_iter(components.filter_map(|component| self.version_problem(component)));
+        let mut unused = self.digests.clone();
+        for (address, prefixes) in self.downloads() {
+            let is_digest = |digest: &str| {
+                prefixes
+                    .iter()
+                    .any(|prefix| digest.strip_prefix(prefix).is_some_and(is_sha256))
+            };
+            match unused.remove(&address) {
+                Some(digest) if is_digest(&digest) => {}
+                Some(_) => found.push(format!("the digest of {address} is not a SHA-256")),
+                None => found.push(format!("`digests` lacks {address}")),
+            }
+        }
+        found.extend(unused.keys().map(|address| {
+            format!("`digests` has {address:?}, which belongs to nothing in `versions`")
+        }));
+        found
+    }
+
+    fn version_problem(&self, component: &Component) -> Option<String> {
+        let name = &component.name;
+        let wanted = self.overrides.get(name).map(String::as_str);
+        let Some(version) = self.versions.get(name) else {
+            let is_needed = component.download == Inclusion::Always
+                || wanted.is_some_and(|wanted| wanted != NONE);
+            return is_needed.then(|| format!("`versions` lacks {name}"));
+        };
+        let wanted = wanted.filter(|wanted| *wanted != DEFAULT)?;
+        let agrees = match (Choice::of_override(wanted), Version::parse(version)) {
+            (Choice::Exactly(exact), _) => exact == *version,
+            (Choice::AtLeast(first), Ok(locked)) => {
+                (first.major, first.minor) == (locked.major, locked.minor)
+            }
+            (Choice::AtLeast(_), Err(_)) => false,
+        };
+        (!agrees).then(|| format!("`overrides` has {name}={wanted}, but `versions` has {version}"))
+    }
+
+    /// The address of each file and image of the locked versions, with the prefixes that its digest may have.
+    fn downloads(&self) -> BTreeMap<String, &'static [&'static str]> {
+        let mut downloads = BTreeMap::new();
+        for release in official::releases(&self.versions, self.architecture) {
+            match release.place {
+                Place::Files(files) => {
+                    downloads.extend(files.into_iter().map(|file| (file.address, &[""][..])))
+                }
+                Place::Image(reference) | Place::ProgramOfImage(reference) => {
+                    downloads.insert(reference, &["sha256:", ARCHIVE_DIGEST][..]);
+                }
+            }
+        }
+        downloads
     }
 
     /// Adds a value of `--with`.
@@ -105,8 +175,7 @@ impl Lock {
                 None | Some(DEFAULT) => {
                     Version::parse(&default).map_or(Choice::Exactly(default), Choice::AtLeast)
                 }
-                Some(own) => Version::parse(&format!("{own}.0"))
-                    .map_or_else(|_| Choice::Exactly(own.to_owned()), Choice::AtLeast),
+                Some(own) => Choice::of_override(own),
             };
             let locked = self
                 .versions
@@ -124,6 +193,14 @@ impl Lock {
         }
         Ok(choices)
     }
+}
+
+/// Whether the text is a SHA-256 as `sha256sum` prints it.
+pub(super) fn is_sha256(text: &str) -> bool {
+    text.len() == 64
+        && text
+            .bytes()
+            .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// A version becomes part of a path and of an address.
@@ -202,5 +279,64 @@ mod tests {
                 .unwrap_err()
                 .contains("format 2")
         );
+    }
+
+    /// A lock with the default version of every component except `without`, and all of their digests.
+    fn complete(without: &str) -> Lock {
+        let mut lock = Lock::new(Architecture::Amd64);
+        lock.versions = official::defaults(Kubernetes::Patch(at(1, 36, 8))).unwrap();
+        lock.versions.remove(without);
+        for (address, prefixes) in lock.downloads() {
+            lock.digests
+                .insert(address, format!("{}{:064}", prefixes[0], 0));
+        }
+        lock
+    }
+
+    #[test]
+    fn every_single_edit_of_a_complete_lock_makes_it_inconsistent() {
+        let original = complete("");
+        assert_eq!(original.inconsistencies(), [""; 0]);
+        let assert_noticed = |edit: &dyn Fn(&mut Lock)| {
+            let mut lock = original.clone();
+            edit(&mut lock);
+            assert!(!lock.inconsistencies().is_empty(), "{lock:?}");
+        };
+        assert_noticed(&|lock| lock.architecture = Architecture::Arm64);
+        for (address, digest) in &original.digests {
+            assert_noticed(&|lock| drop(lock.digests.remove(address)));
+            for wrong in ["", &digest[1..]] {
+                assert_noticed(&|lock| drop(lock.digests.insert(address.clone(), wrong.into())));
+            }
+        }
+        for name in original.versions.keys() {
+            assert_noticed(&|lock| drop(lock.versions.remove(name)));
+            for wrong in ["99.0.1", "99.0", NONE] {
+                assert_noticed(&|lock| drop(lock.versions.insert(name.clone(), wrong.into())));
+                assert_noticed(&|lock| drop(lock.overrides.insert(name.clone(), wrong.into())));
+            }
+        }
+    }
+
+    #[test]
+    fn a_lock_may_lack_only_what_is_optional_and_not_asked_for() {
+        assert_eq!(
+            complete("etcd").inconsistencies(),
+            ["`versions` lacks etcd"]
+        );
+        let mut lock = complete("traefik");
+        let etcd = lock.versions["etcd"].clone();
+        let (minor, _) = etcd.rsplit_once('.').unwrap();
+        for (name, value) in [
+            ("etcd", minor),
+            ("etcd", &etcd),
+            ("traefik", NONE),
+            ("linkerd", DEFAULT),
+        ] {
+            lock.set(name, value).unwrap();
+            assert_eq!(lock.inconsistencies(), [""; 0]);
+        }
+        lock.set("traefik", "3.7").unwrap();
+        assert_eq!(lock.inconsistencies(), ["`versions` lacks traefik"]);
     }
 }
