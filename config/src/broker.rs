@@ -1,5 +1,6 @@
 //! `broker.yaml`: the settings of `provisioner serve`.
 
+mod backup_quota;
 mod fields;
 pub(crate) mod login;
 mod plans;
@@ -44,8 +45,11 @@ pub struct Backups {
     pub keep: usize,
     /// The space for one tenant's backup files.
     pub quota_bytes: u64,
-    /// The space for those files and the data of the tenant's volumes together.
-    pub total_quota_bytes: u64,
+    /// The space for those files and the data of the tenant's volumes together, if the file sets it.
+    /// [`BrokerConfig::total_backup_quota_of`] applies the default.
+    total_quota_bytes: Option<u64>,
+    /// The largest `volume_backups.quota` of any plan. It is zero before [`BrokerConfig::with_plans`].
+    volume_quota_bytes: u64,
     /// How long a deleted cluster's backups are kept; zero for no final backup.
     pub undelete_within: Duration,
 }

@@ -1,6 +1,7 @@
 //! `platform.yaml`: the edge hosts, and the settings from which the files of their routers and their broker are generated.
 
 mod backups;
+mod listeners;
 mod section;
 
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use crate::net::IpRange;
 use crate::net::kinds::{host_name, ip_range, label};
 use crate::plans::Plan;
 use crate::pool::PoolFile;
+use crate::ports;
 use crate::reader::kinds::{Boolean, PathKind, list, mapping, placed, refuse_twice, values};
 use crate::reader::{self, Fields, Mapping, declare_mapping};
 use crate::router::{AcmeConfig, RouterConfig};
@@ -278,7 +280,10 @@ impl Mapping for PlatformSpec {
         };
         edge.networks.wireguard = Some(false);
         Firewall::check(f, &edge);
-        Some(Self {
+        for reason in Firewall::ssh_conflicts(&edge) {
+            f.refuse("firewall", reason);
+        }
+        let spec = Self {
             edge,
             routers,
             bundle: bundle?.unwrap_or_else(|| catalog.value.latest().bundle.clone()),
@@ -291,7 +296,12 @@ impl Mapping for PlatformSpec {
             provider: provider?,
             accounts: values(accounts?),
             registry_from: registry_from?,
-        })
+        };
+        listeners::check(f, &spec);
+        if let Some(reason) = spec.broker.value.backups.quota_warning(&spec.catalog.value) {
+            f.warn("broker", reason);
+        }
+        Some(spec)
     }
 }
 
@@ -331,24 +341,24 @@ fn router_kind() -> SectionKind<RouterConfig> {
     let generated = json!({
         "routes": ["/"],
         "state": "/",
-        "admin": "127.0.0.1:9180",
+        "admin": format!("127.0.0.1:{}", ports::ROUTER_ADMIN),
         "http": {"addresses": ["0.0.0.0:80"]},
         "https": {"addresses": ["0.0.0.0:443"]},
         "acme": {"directory": "https://example.org"},
-        "registry": {"state": "/", "store": "embedded", "api": {"addresses": ["0.0.0.0:8444"], "certificate": "crt", "key": "key", "operators": "tokens"}},
+        "registry": {"state": "/", "store": "embedded", "api": {"addresses": [format!("0.0.0.0:{}", ports::REGISTRY)], "certificate": "crt", "key": "key", "operators": "tokens"}},
     });
     SectionKind::new("router", generated)
 }
 
 fn broker_kind() -> SectionKind<BrokerConfig> {
     let generated = json!({
-        "listen": "0.0.0.0:8445",
-        "admin": "127.0.0.1:9445",
+        "listen": format!("0.0.0.0:{}", ports::BROKER),
+        "admin": format!("127.0.0.1:{}", ports::BROKER_ADMIN),
         "certificate": "crt",
         "key": "key",
         "state": "/",
         "store": "embedded",
-        "replication": {"name": "edge", "listen": "192.0.2.1:8446"},
+        "replication": {"name": "edge", "listen": format!("192.0.2.1:{}", ports::BROKER_REPLICATION)},
         "generation": 0,
         "plans": "plans",
         "accounts": [{"name": "admin", "password_file": "password"}],

@@ -45,6 +45,19 @@ pub const OIDC_RELAY: u16 = 10271;
 /// Where routers reach a worker's LoadBalancer Services, by mutual TLS.
 pub const TCP_RELAY: u16 = 10272;
 
+/// The port of an SSH server, unless `ssh.port` or the host reports another.
+pub const SSH: u16 = 22;
+/// The route registry's API on a platform's hosts.
+pub const REGISTRY: u16 = 8444;
+/// The broker's API on a platform's hosts.
+pub const BROKER: u16 = 8445;
+/// The port at which a platform's brokers copy backups from each other.
+pub const BROKER_REPLICATION: u16 = 8446;
+/// The router's admin page, on the loopback address of a platform's hosts.
+pub const ROUTER_ADMIN: u16 = 9180;
+/// The broker's fleet page, on the loopback address of a platform's hosts.
+pub const BROKER_ADMIN: u16 = 9445;
+
 /// The isolated ports that routers connect to.
 pub const ROUTED: [u16; 3] = [API_SERVER, INGRESS_HTTP, INGRESS_HTTPS];
 

@@ -121,3 +121,113 @@ fn edge_hosts_get_the_files_that_a_platform_file_names() {
         "/etc/gatehouse/files/broker/.._2fca.pem"
     );
 }
+
+/// The errors of the example platform with this line in place of `router.tcp`, and with further top-level fields.
+fn platform_errors(router: &str, more: &str) -> String {
+    let text = PLATFORM.replace("tcp: {pool: 20000-20999}", router) + more;
+    let parsed = PlatformSpec::parse(&text, Path::new("platform.yaml"));
+    parsed
+        .err()
+        .map(|errors| errors.to_string())
+        .unwrap_or_default()
+}
+
+#[test]
+fn the_router_cannot_publish_the_port_of_another_service() {
+    for port in [
+        22, 80, 443, 2379, 2380, 8443, 8444, 8445, 8446, 9180, 9190, 9445, 10250, 31390,
+    ] {
+        for router in [
+            format!("tcp: {{ports: [5000, {port}]}}"),
+            format!("tcp: {{ports: [{}-{port}]}}", port - 5),
+            format!("tcp: {{pool: {port}-{}}}", port + 5),
+            format!("postgres: {{addresses: ['0.0.0.0:{port}']}}"),
+            format!("postgres: {{addresses: ['[::]:{port}']}}"),
+        ] {
+            let errors = platform_errors(&router, "");
+            assert!(errors.contains(&port.to_string()), "{router}: {errors}");
+        }
+    }
+    assert!(platform_errors("readiness: 0.0.0.0:8445", "").contains("the broker"));
+    assert_eq!(platform_errors("readiness: 0.0.0.0:10256", ""), "");
+    assert_eq!(
+        platform_errors("tcp: {ports: [21, 23-79, 2222, 8447]}", ""),
+        ""
+    );
+}
+
+#[test]
+fn only_the_ports_of_hosts_with_a_router_are_reserved() {
+    let moved = "ssh: {port: 2222}";
+    assert_eq!(platform_errors("tcp: {ports: [22]}", moved), "");
+    assert!(platform_errors("tcp: {pool: 2200-2299}", moved).contains("SSH port of edge-1"));
+    let internal = "internal: [{name: core, address: 10.0.0.21, ssh: {port: 2222}}]";
+    assert_eq!(platform_errors("tcp: {ports: [2222, 8445]}", internal), "");
+    assert!(platform_errors("tcp: {ports: [2379]}", internal).contains("isolates"));
+    let own_port = (
+        "10.0.0.11}",
+        "10.0.0.11, ssh: {port: 20022}}",
+        "https:",
+        "SSH port",
+    );
+    assert_rejected(PlatformSpec::parse, PLATFORM, &[own_port]);
+}
+
+#[test]
+fn an_exposed_port_of_the_platform_cannot_override_ssh_from() {
+    for (entry, is_refused) in [
+        ("ports: [22], from: [0.0.0.0/0]", true),
+        ("ports: [1-1024], protocol: 6, from: [10.0.0.0/16]", true),
+        ("ports: [22], from: ['::/0']", true),
+        ("ports: [22], from: [0.0.0.0/0], to: [10.0.0.0/24]", true),
+        ("ports: [22], from: [0.0.0.0/0], to: [192.0.2.7]", false),
+        ("ports: [22], from: [0.0.0.0/0], protocol: udp", false),
+        ("ports: [1-1024], from: [10.0.1.9]", false),
+    ] {
+        let firewall = format!("firewall: {{ssh_from: [10.0.1.0/28], expose: [{{{entry}}}]}}");
+        let errors = platform_errors("", &firewall);
+        assert_eq!(
+            errors.contains("SSH port 22"),
+            is_refused,
+            "{entry}: {errors}"
+        );
+        assert_eq!(
+            platform_errors("", &format!("firewall: {{expose: [{{{entry}}}]}}")),
+            ""
+        );
+    }
+}
+
+#[test]
+fn the_default_total_quota_has_room_for_what_the_other_quotas_grant() {
+    let total_gib = |backups: &str, plans: &str, tenant: &str| {
+        let plans = PlansFile::parse(plans, Path::new("plans.yaml")).unwrap();
+        let text = BROKER.replace("every: 24h", backups);
+        let config = BrokerConfig::parse(&text, Path::new("broker.yaml")).unwrap();
+        config.with_plans(&plans).total_backup_quota_of(tenant) >> 30
+    };
+    assert_eq!(total_gib("quota: 5GiB", PLANS, "globex"), 5 + 5 * 200);
+    assert_eq!(total_gib("quota: 5GiB", PLANS, "acme"), 5 + 20 * 200);
+    let shared = PLANS.replace("  dns:", "  volume_backups: {quota: 500GiB}\n  dns:");
+    assert_eq!(total_gib("quota: 5GiB", &shared, "globex"), 5 + 5 * 500);
+    assert_eq!(
+        total_gib("", &PLANS.replace("200GiB", "1GiB"), "globex"),
+        20 + 5 * 100
+    );
+    assert_eq!(total_gib("quota: 900GiB", PLANS, "globex"), 9000);
+    assert_eq!(total_gib("total_quota: 7GiB", PLANS, "acme"), 7);
+}
+
+#[test]
+fn a_total_quota_below_one_of_its_parts_gets_a_warning() {
+    for (backups, count) in [
+        ("quota: 5GiB", 0),
+        ("total_quota: 100GiB", 0),
+        ("total_quota: 99GiB", 1),
+        ("total_quota: 200GiB, quota: 300GiB", 1),
+    ] {
+        let text = format!("{PLATFORM}broker: {{backups: {{{backups}}}}}");
+        let notes = config::reader::notes::<PlatformSpec>(&text, Path::new("platform.yaml"));
+        assert_eq!(notes.warnings.len(), count, "{backups}");
+    }
+}

@@ -210,3 +210,22 @@ fn the_examples_mean_what_they_say() {
     let roles: Vec<Role> = cluster.hosts().map(|(role, _)| role).collect();
     assert_eq!(roles, [Role::Single]);
 }
+
+#[test]
+fn the_schema_and_the_parser_accept_the_same_exposed_protocols() {
+    use config::guard::Expose;
+    use serde_json::json;
+
+    let schema = config::reader::schema::<Expose>("", "");
+    let validator = jsonschema::validator_for(&schema["properties"]["protocol"]).unwrap();
+    let protocols = json!([
+        "tcp", "sctp", "igmp", "icmpv6", "vrrp", 89, "89", "tpc", "TCP", "", 256
+    ]);
+    for protocol in protocols.as_array().unwrap() {
+        let is_parsed = ["", "ports: [80]"].iter().any(|ports| {
+            let text = format!("protocol: {protocol}\nfrom: [10.0.0.9]\n{ports}");
+            config::reader::read::<Expose>(&text, Path::new("expose.yaml")).is_ok()
+        });
+        assert_eq!(validator.is_valid(protocol), is_parsed, "{protocol}");
+    }
+}

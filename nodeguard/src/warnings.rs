@@ -80,6 +80,7 @@ pub fn warnings(policy: &Policy, scene: &Scene) -> Vec<String> {
     }
     if let Some(inbound) = &policy.inbound {
         warnings.extend(default_deny(policy, inbound, scene));
+        warnings.extend(widened_ssh(policy, inbound, scene));
     }
     if scene.has_ipvs {
         warnings.push(
@@ -161,6 +162,27 @@ fn default_deny(policy: &Policy, inbound: &Inbound, scene: &Scene) -> Vec<String
         );
     }
     warnings
+}
+
+/// The SSH ports that an `expose` entry opens to more sources than `ssh.from`. The guard still admits those sources, because the
+/// operator's own access may depend on the entry.
+fn widened_ssh(policy: &Policy, inbound: &Inbound, scene: &Scene) -> Vec<String> {
+    let ssh = &inbound.access.ssh;
+    let mut addresses = Vec::from_iter(scene.devices.addresses.iter().copied());
+    addresses.extend(policy.own_addresses());
+    let is_widened = |port: &&u16| {
+        inbound
+            .expose
+            .iter()
+            .any(|entry| entry.widens_ssh(**port, &ssh.from, &addresses))
+    };
+    let warning = |port| {
+        format!(
+            "`inbound.expose` or `metrics_allow` opens the SSH port {port} to sources that `inbound.ssh.from` does not list: \
+             leave that port out, or add the sources to `inbound.ssh.from`"
+        )
+    };
+    ssh.ports.iter().filter(is_widened).map(warning).collect()
 }
 
 /// Where the node's own addresses are others than those of the files.
@@ -363,5 +385,23 @@ mod tests {
         assert!(warnings(&policy, &scene)[0].contains("counts as an uplink"));
         scene.devices.links.get_mut(&2).unwrap().name = "veth0".to_owned();
         assert!(warnings(&policy, &scene)[0].contains("default deny does not apply"));
+    }
+
+    #[test]
+    fn an_entry_that_opens_ssh_to_unlisted_sources_is_named() {
+        let (mut policy, scene) = node();
+        for (ssh, count) in [
+            ("ports: [2222], from: [10.0.1.9]", 1),
+            ("from: [10.0.1.9]", 0),
+            ("ports: [2222]", 0),
+        ] {
+            let text = format!(
+                "{{cluster: acme, node: m1, role: edge, addresses: [10.0.0.1], \
+                 inbound: {{ssh: {{{ssh}}}, expose: [{{ports: [2200-2299], from: [0.0.0.0/0]}}]}}}}"
+            );
+            let config = config::guard::GuardConfig::parse(&text, "nodeguard.yaml".as_ref());
+            policy.inbound = Inbound::of(&config.unwrap());
+            assert_eq!(warnings(&policy, &scene).len(), count, "{ssh}");
+        }
     }
 }

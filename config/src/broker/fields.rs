@@ -256,7 +256,8 @@ impl Mapping for Backups {
         );
         let total_quota = f.optional(
             "total_quota",
-            "Space for one tenant's backup files and volume data together. Default: ten times `quota`.",
+            "Space for one tenant's backup files and volume data together. Default: `quota`, plus the largest \
+             `volume_backups.quota` of any plan for each cluster that the tenant may have, and at least ten times `quota`.",
             size(1, 1 << 50).usually(256 << 20, 160 << 40),
         );
         let undelete_within = f.defaulted(
@@ -272,7 +273,8 @@ impl Mapping for Backups {
             volumes_every: volumes_every?,
             keep: keep? as usize,
             quota_bytes: quota?,
-            total_quota_bytes: total_quota?.unwrap_or(10 * quota?),
+            total_quota_bytes: total_quota?,
+            volume_quota_bytes: 0,
             undelete_within: undelete_within?,
         })
     }

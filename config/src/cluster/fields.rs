@@ -361,6 +361,10 @@ impl Mapping for ClusterSpec {
             registry: registry?,
         };
         Firewall::check(f, &spec);
+        // Backups and the broker's records hold cluster files with such entries, and those must stay readable.
+        for reason in Firewall::ssh_conflicts(&spec) {
+            f.warn("firewall", reason);
+        }
         if !spec.firewall.extra_addresses.is_empty() && spec.networks.wireguard != Some(false) {
             let reason =
                 InvalidValue::new("`extra_addresses` requires `networks.wireguard: false`");

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 
 use serde_json::json;
 
-use super::ClusterSpec;
+use super::{ClusterSpec, Host};
 use crate::error::{InvalidValue, quoted};
 use crate::guard::{DevicePattern, Expose, InboundMode, device_pattern};
 use crate::net::IpRange;
 use crate::net::kinds::{ip_address, ip_range};
+use crate::ports;
 use crate::reader::kinds::{list, mapping, named};
 use crate::reader::{Fields, Mapping, declare_mapping};
 
@@ -33,6 +34,52 @@ impl Monitoring {
 }
 
 impl Firewall {
+    /// The `expose` entries for a host's node guard. The guard admits whatever any entry lists, so the host's SSH ports are
+    /// removed from each entry that would otherwise override `ssh_from`.
+    #[must_use]
+    pub fn exposed_on(&self, host: &Host, ssh_ports: &[u16]) -> Vec<Expose> {
+        let narrow = |entry: &Expose| {
+            let mut excluded = ssh_ports.to_vec();
+            excluded.retain(|port| self.overrides_ssh_from(entry, host, *port));
+            entry.without_ports(&excluded)
+        };
+        self.expose.iter().flat_map(narrow).collect()
+    }
+
+    /// Whether an entry, as it is written, opens this SSH port of a host to a source that `ssh_from` does not list.
+    fn overrides_ssh_from(&self, entry: &Expose, host: &Host, port: u16) -> bool {
+        let mut addresses = vec![host.address];
+        addresses.extend(self.extra_addresses.get(&host.name).into_iter().flatten());
+        self.ssh_from
+            .as_ref()
+            .is_some_and(|ssh_from| entry.widens_ssh(port, ssh_from, &addresses))
+    }
+
+    /// The entries of `expose` that contradict `ssh_from`, as far as the file tells the hosts' SSH ports.
+    pub(crate) fn ssh_conflicts(spec: &ClusterSpec) -> Vec<InvalidValue> {
+        let conflict = |(index, entry): (usize, &Expose)| {
+            let port = spec.hosts().find_map(|(_, host)| {
+                let port = host.ssh.port.unwrap_or(ports::SSH);
+                spec.firewall
+                    .overrides_ssh_from(entry, host, port)
+                    .then_some(port)
+            })?;
+            let message = format!(
+                "`expose[{index}]` includes the SSH port {port}, which only `ssh_from` can open"
+            );
+            Some(
+                InvalidValue::new(message)
+                    .help("leave that port out, or add the sources to `ssh_from`"),
+            )
+        };
+        spec.firewall
+            .expose
+            .iter()
+            .enumerate()
+            .filter_map(conflict)
+            .collect()
+    }
+
     /// Rejects settings that contradict the hosts or networks of `spec`.
     pub(crate) fn check(f: &mut Fields<'_>, spec: &ClusterSpec) {
         let closed = [spec.networks.pods, spec.networks.services];
@@ -170,6 +217,7 @@ declare_mapping! {
 #[cfg(test)]
 mod tests {
     use crate::cluster::ClusterSpec;
+    use crate::guard::Protocol;
 
     #[test]
     fn settings_that_would_undo_the_firewall_are_refused() {
@@ -215,6 +263,30 @@ mod tests {
         ] {
             let found = parse(more).unwrap_err().to_string();
             assert!(found.contains(error), "{found}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_host_exposes_every_listed_port_except_those_of_ssh(
+            ranges in proptest::collection::vec((1..40_u16, 0..10_u16), 1..=64),
+            ssh_ports in proptest::collection::vec(1..50_u16, 1..4),
+        ) {
+            let ranges = Vec::from_iter(ranges.iter().map(|(first, more)| format!("{first}-{}", first + more)));
+            let text = format!(
+                "{}\nfirewall: {{ssh_from: [10.0.0.9], expose: [{{ports: {ranges:?}, from: [0.0.0.0/0]}}]}}",
+                include_str!("../../examples/cluster-single.yaml")
+            );
+            let spec = ClusterSpec::parse(&text, "/cluster.yaml".as_ref()).unwrap();
+            let is_listed = |port| spec.firewall.expose[0].covers(Protocol::Tcp, port);
+            let exposed = spec.firewall.exposed_on(&spec.masters[0], &ssh_ports);
+            assert!(exposed.iter().all(|entry| (1..=64).contains(&entry.ports.len())));
+            for port in 0..60 {
+                let is_open = exposed.iter().any(|entry| entry.covers(Protocol::Tcp, port));
+                assert_eq!(is_open, is_listed(port) && !ssh_ports.contains(&port), "{port}");
+            }
+            let notes = crate::reader::notes::<ClusterSpec>(&text, "/cluster.yaml".as_ref());
+            assert_eq!(notes.warnings.len(), usize::from(is_listed(22)));
         }
     }
 }

@@ -1,20 +1,25 @@
 //! An entry of an `expose` list: ports or a protocol that are open to listed sources.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::protocol::NAMES;
 use super::{IpProtocol, Protocol, Role};
+use crate::document::Node;
 use crate::error::{InvalidValue, quoted};
 use crate::net::IpRange;
 use crate::net::kinds::{ip_range, label};
 use crate::ports;
 use crate::reader::kinds::{Boolean, TextOrNumber, list, placed, text, values};
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Kind, Mapping, Reader};
 
 /// IPv6 extension headers (RFC 8200, section 4), behind which any protocol may follow.
 const EXTENSION_HEADERS: [u8; 4] = [0, 43, 44, 60];
+/// The most items in `ports`.
+const MAX_PORT_RANGES: usize = 64;
 
 /// Traffic that some sources may send to a node. Serializes as it is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +64,40 @@ impl Expose {
     #[must_use]
     pub fn covers(&self, protocol: Protocol, port: u16) -> bool {
         self.protocol == protocol.into() && self.ports.iter().any(|it| it.contains(port))
+    }
+
+    /// Whether the entry opens the SSH port of a host with these addresses to a source that `ssh_from` does not list.
+    #[must_use]
+    pub fn widens_ssh(&self, port: u16, ssh_from: &[IpRange], addresses: &[IpAddr]) -> bool {
+        let is_listed = |source: &IpRange| {
+            ssh_from
+                .iter()
+                .any(|listed| listed.prefix() <= source.prefix() && listed.overlaps(source))
+        };
+        let includes_host =
+            |range: &IpRange| addresses.iter().any(|address| range.contains(*address));
+        self.covers(Protocol::Tcp, port)
+            && (self.to.is_empty() || self.to.iter().any(includes_host))
+            && !self.from.iter().all(is_listed)
+    }
+
+    /// Entries that open everything that this one does, except for these ports.
+    pub(crate) fn without_ports(&self, excluded: &[u16]) -> Vec<Self> {
+        if excluded.is_empty() {
+            return vec![self.clone()];
+        }
+        let mut ranges = self.ports.clone();
+        for &port in excluded {
+            ranges = ranges
+                .into_iter()
+                .flat_map(|range| range.without(port))
+                .collect();
+        }
+        let entry = |ports: &[PortRange]| Self {
+            ports: ports.to_vec(),
+            ..self.clone()
+        };
+        ranges.chunks(MAX_PORT_RANGES).map(entry).collect()
     }
 
     /// Whether its ports can bypass connection tracking.
@@ -106,6 +145,19 @@ impl PortRange {
     #[must_use]
     pub fn contains(self, port: u16) -> bool {
         (self.first..=self.last).contains(&port)
+    }
+
+    /// The parts of the range below and above a port.
+    fn without(self, port: u16) -> impl Iterator<Item = Self> {
+        let below = (self.first < port).then(|| Self {
+            last: self.last.min(port - 1),
+            ..self
+        });
+        let above = (self.last > port).then(|| Self {
+            first: self.first.max(port + 1),
+            ..self
+        });
+        below.into_iter().chain(above)
     }
 
     /// A field that holds a port or a range.
@@ -168,18 +220,14 @@ impl Mapping for Expose {
         let protocol = f.defaulted(
             "protocol",
             "`tcp`, `udp`, `sctp`, `icmp` (with ICMPv6), `vrrp`, `esp`, `ah`, `gre`, or an IP protocol number.",
-            TextOrNumber {
-                text: text("a protocol", None, parse_protocol),
-                number: |number| parse_protocol(&number.to_string()),
-                range: (1, 255),
-            },
+            ProtocolKind,
             json!("tcp"),
         );
         let has_ports = protocol.is_some_and(|it| it.transport().is_some());
         let ranges = f.required_if(has_ports,
             "ports",
             "Ports or port ranges, such as `30000-30100`. Required for TCP, UDP and SCTP. Isolated ports are not allowed.",
-            list(placed(PortRange::kind())).of_length(1..=64),
+            list(placed(PortRange::kind())).of_length(1..=MAX_PORT_RANGES),
         );
         let from = f.required(
             "from",
@@ -231,6 +279,38 @@ impl Mapping for Expose {
             }
         }
         Some(entry)
+    }
+}
+
+/// A field that holds a protocol's name or number.
+struct ProtocolKind;
+
+impl ProtocolKind {
+    fn text_or_number() -> TextOrNumber<IpProtocol> {
+        TextOrNumber {
+            text: text("a protocol", Some("^[0-9]+$"), parse_protocol),
+            number: |number| parse_protocol(&number.to_string()),
+            range: (1, 255),
+        }
+    }
+}
+
+impl Kind for ProtocolKind {
+    type Value = IpProtocol;
+
+    fn read(&self, node: &Node, reader: &mut Reader) -> Option<IpProtocol> {
+        Self::text_or_number().read(node, reader)
+    }
+
+    /// The names are an `enum`, so that an editor completes them. Any other string must be a number in quotes.
+    fn schema(&self) -> serde_json::Value {
+        let mut schema = Self::text_or_number().schema();
+        let names = json!({"type": "string", "enum": NAMES.map(|(_, name)| name)});
+        let alternatives = schema["anyOf"].as_array_mut();
+        alternatives
+            .expect("text and numbers are alternatives")
+            .insert(0, names);
+        schema
     }
 }
 

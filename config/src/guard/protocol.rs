@@ -12,7 +12,7 @@ use super::Protocol;
 #[serde(try_from = "String")]
 pub struct IpProtocol(pub u8);
 
-const NAMES: [(u8, &str); 10] = [
+pub(super) const NAMES: [(u8, &str); 10] = [
     (1, "icmp"),
     (2, "igmp"),
     (6, "tcp"),

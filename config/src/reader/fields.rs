@@ -125,6 +125,15 @@ impl<'a> Fields<'a> {
 
     /// Records that a field, right by itself, is wrong beside the others.
     pub fn refuse(&mut self, name: &'static str, reason: InvalidValue) {
+        self.at_field(name, |reader, place| reader.refuse(place, reason));
+    }
+
+    /// Records that a field is accepted, but is probably a mistake beside the others.
+    pub(crate) fn warn(&mut self, name: &'static str, reason: InvalidValue) {
+        self.at_field(name, |reader, place| reader.warn(place, reason));
+    }
+
+    fn at_field(&mut self, name: &'static str, record: impl FnOnce(&mut Reader, Position)) {
         if let Mode::Read {
             position,
             entries,
@@ -133,7 +142,7 @@ impl<'a> Fields<'a> {
         } = &mut self.0
         {
             let place = find(entries, name).map_or(*position, |entry| entry.value.position);
-            reader.within(name, |reader| reader.refuse(place, reason));
+            reader.within(name, |reader| record(reader, place));
         }
     }
 

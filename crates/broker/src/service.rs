@@ -60,9 +60,11 @@ impl Service {
             .plans
             .to_str()
             .context("the path of the plans file is not UTF-8")?;
+        let plans = files::parse(&config.plans, PlansFile::parse)
+            .map_err(|errors| anyhow!(errors.report()))?;
+        let config = config.with_plans(&plans);
         Ok(Self {
-            plans: files::parse(&config.plans, PlansFile::parse)
-                .map_err(|errors| anyhow!(errors.report()))?,
+            plans,
             key: Key::load(&config.backups.key)?,
             logins: Logins::load(&config)?,
             tls: listener::load_tls(&config)?,

@@ -40,7 +40,11 @@ pub(super) fn run(args: &ServeArgs) -> Result<u8> {
     let pool = super::pool::file_of(&service.config.provider).and_then(Result::ok);
     let driver = Provisioner::new(&service, pool)?;
     let examples = service.check(&driver)?;
-    let lint = super::check::broker(&args.config, &service.config, &examples)?;
+    let mut lint = super::check::broker(&args.config, &service.config, &examples)?;
+    if let Some(warning) = service.config.backups.quota_warning(&service.plans) {
+        lint.values
+            .push(format!("{}: {warning}", args.config.display()));
+    }
     if args.check && !lint.files.is_empty() {
         bail!("{}", lint.files.join("\n"));
     }

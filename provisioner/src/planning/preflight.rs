@@ -6,6 +6,7 @@ mod etcd;
 mod host;
 mod isolation;
 pub(crate) mod members;
+mod ssh_ports;
 mod versions;
 mod workloads;
 
@@ -68,6 +69,7 @@ pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         ));
     }
     problems.extend(isolation::problems(view));
+    problems.extend(ssh_ports::problems(view));
     problems.extend(versions::problems(view));
     problems.extend(installers::enabled(view.spec, view.stack).flat_map(|it| (it.preflight)(view)));
     problems

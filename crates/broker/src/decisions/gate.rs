@@ -138,7 +138,7 @@ fn is_superseded(cluster: &Cluster, index: usize, others: OtherBytes, at: &Situa
     }
     let own_bytes: u64 = cluster.backups[..=index].iter().map(|it| it.bytes).sum();
     let is_over_quota = own_bytes + others.files > config.quota_bytes
-        || own_bytes + others.total > config.total_quota_bytes;
+        || own_bytes + others.total > at.config.total_backup_quota_of(&cluster.tenant);
     backup.is_expired || index >= config.keep || is_over_quota
 }
 

@@ -6,7 +6,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use config::broker::{Backups, PlansFile, Quota, ServicePlan};
+use config::broker::{BrokerConfig, PlansFile, Quota, ServicePlan};
 use config::cluster::Version;
 use config::error::quoted;
 use config::plans::Plan;
@@ -269,7 +269,7 @@ pub(crate) fn check_quota(
 pub(crate) fn check_backup_quota<'a>(
     tenant: &str,
     clusters: impl Iterator<Item = &'a Cluster>,
-    config: &Backups,
+    config: &BrokerConfig,
 ) -> Result<(), Rejection> {
     let (mut files, mut total) = (0, 0);
     for cluster in clusters.filter(|it| it.tenant == tenant) {
@@ -277,8 +277,8 @@ pub(crate) fn check_backup_quota<'a>(
         total += cluster.backup_bytes();
     }
     for (used, quota) in [
-        (files, config.quota_bytes),
-        (total, config.total_quota_bytes),
+        (files, config.backups.quota_bytes),
+        (total, config.total_backup_quota_of(tenant)),
     ] {
         if used > quota {
             return Err(Rejection::Unprocessable(format!(

@@ -81,7 +81,7 @@ pub(crate) fn rules<'a>(
 ) -> BackupRules {
     let own_files = cluster.backup_file_bytes();
     let mut rules = BackupRules {
-        quota_bytes: at.config.backups.total_quota_bytes,
+        quota_bytes: at.config.total_backup_quota_of(&cluster.tenant),
         used_elsewhere: own_files,
         needed_elsewhere: own_files,
         other_files: 0,

@@ -122,7 +122,7 @@ fn name_of(broker: &Broker, order: &Order, source: &str) -> String {
 }
 
 fn check_backup_quota(broker: &Broker, tenant: &str) -> Result<(), Rejection> {
-    let config = &broker.config.backups;
+    let config = &broker.config;
     broker
         .view
         .with_clusters(|all| orders::check_backup_quota(tenant, all, config))

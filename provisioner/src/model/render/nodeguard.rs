@@ -135,8 +135,12 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
                 .then_some(config::ports::TCP_RELAY),
         );
     }
-    let mut ssh =
-        json!({"ports": if context.ssh_ports.is_empty() { &[22] } else { context.ssh_ports }});
+    let ssh_ports = if context.ssh_ports.is_empty() {
+        &[config::ports::SSH]
+    } else {
+        context.ssh_ports
+    };
+    let mut ssh = json!({"ports": ssh_ports});
     if let Some(from) = &spec.firewall.ssh_from {
         ssh["from"] = json!(from);
     }
@@ -150,10 +154,11 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
         .flat_map(|it| it.exposed(context.host));
     // The operator's ports may be those of containers, which need NAT.
     let track = is_edge(context).then_some(true);
-    let own = spec.firewall.expose.iter().map(|it| {
+    let own = spec.firewall.exposed_on(context.host, ssh_ports);
+    let own = own.into_iter().map(|entry| {
         json!(Expose {
-            track: it.track.or(track),
-            ..it.clone()
+            track: entry.track.or(track),
+            ..entry
         })
     });
     // The other routers may reach the broker anyway. Listed, their connections are not tracked.

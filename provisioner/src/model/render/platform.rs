@@ -14,7 +14,7 @@ use agent::layout;
 use config::cluster::Host;
 use config::net::IpRange;
 use config::platform::{FILES, PlatformSpec};
-use config::ports::ETCD_CLIENT;
+use config::ports::{self, ETCD_CLIENT};
 use serde_json::{Value, json};
 
 pub(crate) use self::record::{Edit, Fields, Record, Rotation, SshKey, Store};
@@ -26,11 +26,13 @@ use super::{
 
 pub(crate) const ROUTER_UNIT: &str = "gatehouse-router.service";
 pub(crate) const BROKER_UNIT: &str = "gatehouse-broker.service";
-pub(crate) const REGISTRY_PORT: u16 = 8444;
-pub(crate) const BROKER_PORT: u16 = 8445;
-pub(crate) const REPLICATION_PORT: u16 = 8446;
-pub(crate) const ROUTER_ADMIN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9180);
-pub(crate) const BROKER_ADMIN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9445);
+pub(crate) const REGISTRY_PORT: u16 = ports::REGISTRY;
+pub(crate) const BROKER_PORT: u16 = ports::BROKER;
+pub(crate) const REPLICATION_PORT: u16 = ports::BROKER_REPLICATION;
+pub(crate) const ROUTER_ADMIN: SocketAddrV4 =
+    SocketAddrV4::new(Ipv4Addr::LOCALHOST, ports::ROUTER_ADMIN);
+pub(crate) const BROKER_ADMIN: SocketAddrV4 =
+    SocketAddrV4::new(Ipv4Addr::LOCALHOST, ports::BROKER_ADMIN);
 /// The broker's bundles, each in a directory that is named after its content.
 pub(crate) const BUNDLES: &str = "/opt/gatehouse/bundles";
 /// A router's file that only names the store, for `router registry copy`.

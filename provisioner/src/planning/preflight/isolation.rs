@@ -2,7 +2,7 @@
 
 use agent::isolation::Isolation;
 use config::cluster::Firewall;
-use config::guard::{Expose, InboundMode, Protocol};
+use config::guard::{Expose, InboundMode};
 
 use super::Problem;
 use crate::model::plan::{View, isolation};
@@ -96,20 +96,6 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
                 !is_replaced && wanted.is_switching(),
                 what,
             ));
-        }
-        let is_exposed = |port: &&u16| {
-            spec.firewall
-                .expose
-                .iter()
-                .any(|it| it.covers(Protocol::Tcp, **port))
-        };
-        if spec.firewall.ssh_from.is_some()
-            && let Some(port) = seen.facts.setup.ssh_ports.iter().find(is_exposed)
-        {
-            let what = format!(
-                "`firewall.expose` includes its SSH port {port}, which bypasses `firewall.ssh_from`: leave that port out"
-            );
-            problems.push(Code::Firewall.at(&seen.host.name, false, what));
         }
         if let Some(client) = isolation::unlisted_ssh_client(view, seen) {
             let what = format!(

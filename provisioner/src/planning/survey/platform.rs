@@ -28,10 +28,7 @@ use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::{View, ViewPart};
-use crate::model::render::platform::{
-    BROKER_ADMIN, BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, REPLICATION_PORT, ROUTER_ADMIN,
-    ROUTER_UNIT, Record, Source,
-};
+use crate::model::render::platform::{BUNDLES, Platform, ROUTER_UNIT, Record, Source};
 use crate::model::stack::Stack;
 use crate::phases;
 use crate::planning::{planner, preflight};
@@ -202,17 +199,7 @@ impl Wanted {
                 routers: BTreeMap::new(),
             });
             let mut query = planner::query(&view.context(&seen), &view.known.items);
-            query.ports = vec![
-                80,
-                443,
-                config::ports::ETCD_CLIENT,
-                config::ports::ETCD_PEER,
-                REGISTRY_PORT,
-                BROKER_PORT,
-                REPLICATION_PORT,
-                ROUTER_ADMIN.port(),
-                BROKER_ADMIN.port(),
-            ];
+            query.ports = source.spec.required_ports(seen.host);
             query.files.extend(
                 source
                     .bundle_files

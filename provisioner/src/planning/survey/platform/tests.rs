@@ -13,7 +13,7 @@ use super::*;
 use crate::backup::platform::Header;
 use crate::model::plan::action::{PlatformBackup, PlatformChange as Change};
 use crate::model::plan::{Action, Known, PlatformPart, PlatformRun, Step, difference};
-use crate::model::render::platform::{BROKER_UNIT, ROUTER_UNIT};
+use crate::model::render::platform::{BROKER_UNIT, REGISTRY_PORT, ROUTER_UNIT};
 use crate::model::state::records;
 use crate::phases::platform::{self as phases};
 
