@@ -10,6 +10,7 @@ pub(crate) mod target;
 pub(crate) mod untrusted;
 
 pub(crate) mod problem;
+pub(crate) mod recipients;
 pub mod stack;
 
 pub(crate) mod error;

@@ -15,10 +15,8 @@ use registry_client::{Credentials, Proof};
 
 use crate::host::remote::is_key_unknown;
 use crate::host::remote::key::KeyProblem;
-use crate::model::input::read_as;
-use crate::model::pki;
+use crate::model::{pki, recipients};
 use crate::operations::Wanted;
-use crate::operations::backup::Recipients;
 use crate::service;
 
 /// The warnings for a cluster file. They are not errors, because a file may be checked where its secrets are not.
@@ -113,9 +111,7 @@ fn contents(spec: &ClusterSpec) -> Vec<String> {
     if let Some(file) = spec.backup.as_ref().map(|it| &it.recipients)
         && is_readable(file)
     {
-        let parse = |text: String| Ok(Recipients::parse(&text, &file.display().to_string())?);
-        let text = read_as(file, |text, _| Ok(text.to_owned()));
-        report("backup.recipients", text.and_then(parse).err());
+        report("backup.recipients", recipients::read(file).err());
     }
     if let Some(file) = &spec.image_pulls.ca
         && is_readable(file)

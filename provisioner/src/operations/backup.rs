@@ -364,35 +364,10 @@ impl Recipients {
     /// # Errors
     /// If a line is not a post-quantum age recipient, or there is none.
     pub fn parse(text: &str, name: &str) -> Result<Self, Error> {
-        let mut found: Vec<Box<dyn Recipient + Send>> = Vec::new();
-        for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            // It may be the key, which nobody is to read in a log.
-            let recipient = line.parse::<pq::Recipient>().map_err(|_| {
-                let reason = match is_classic(line) {
-                    true => "classic (X25519) age recipients are not supported: create a post-quantum key with \
-                             `provisioner backup key` or `age-keygen -pq`",
-                    false => "not an age recipient: `provisioner backup key` prints one",
-                };
-                Error::Invalid(format!("{name}:{}: {reason}", number + 1))
-            })?;
-            found.push(Box::new(recipient));
-        }
-        if found.is_empty() {
-            return Err(Error::Invalid(format!(
-                "{name} contains no recipients: `provisioner backup key` prints one"
-            )));
-        }
-        Ok(Self(found))
+        crate::model::recipients::parse(text, name)
+            .map(Self)
+            .map_err(Error::invalid)
     }
-}
-
-/// Whether it has the form of what `age-keygen` prints without `-pq`.
-fn is_classic(recipient: &str) -> bool {
-    recipient.starts_with("age1") && recipient.len() == 62
 }
 
 #[cfg(test)]

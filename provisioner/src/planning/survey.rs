@@ -29,6 +29,7 @@ use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::{Action, ClusterPart, Plan, Step, View, ViewPart, isolation, view};
 use crate::model::problem::{Code, Owner, Problem};
+use crate::model::recipients;
 use crate::model::render::platform::Source;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
@@ -106,7 +107,7 @@ impl Wanted {
 
     fn new(spec: ClusterSpec, cluster: String, bundle: Option<&Path>) -> Result<Self> {
         let recipients = match &spec.backup {
-            Some(backup) => read_as(&backup.recipients, |text, _| Ok(text.to_owned()))?,
+            Some(backup) => recipients::read(&backup.recipients)?,
             None => String::new(),
         };
         let pull_ca = spec.image_pulls.ca.as_deref().map(pki::read_ca);
@@ -510,5 +511,44 @@ mod tests {
             refused.contains("the bundle's kubelet is 1.19.7"),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn unusable_recipients_are_refused_when_the_files_are_read() {
+        use age::secrecy::ExposeSecret as _;
+
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file.yaml");
+        fs::write(directory.path().join("dns-hook"), "").unwrap();
+        let backup = "backup: {recipients: keys}";
+        let cluster =
+            include_str!("../../../config/examples/cluster-single.yaml").to_owned() + backup;
+        let platform = include_str!("../../../config/examples/platform.yaml").replace(
+            "topology: single",
+            &format!("topology: single, cluster: {{{backup}}}"),
+        );
+        let key = age::pq::Identity::generate();
+        let public = key.to_public().to_string();
+        let both = format!("{public}\n{}", key.to_string().expose_secret());
+        for (text, expected) in [
+            (
+                "ssh-ed25519 AAAA",
+                "keys:1: not an age recipient, but an SSH key",
+            ),
+            (&both, "keys:2: not an age recipient, but a private key"),
+            ("# none", "keys contains no recipients"),
+            // The missing bundle is the next error.
+            (&public, "bundle"),
+        ] {
+            fs::write(directory.path().join("keys"), text).unwrap();
+            let spec = config::platform::PlatformSpec::parse(&platform, &file).unwrap();
+            for result in [Wanted::parse(&cluster, &file, None), Wanted::platform(spec)] {
+                let error = result.err().unwrap().to_string();
+                assert!(
+                    error.contains(expected) && !error.contains("AGE-SECRET"),
+                    "{error}"
+                );
+            }
+        }
     }
 }

@@ -28,6 +28,7 @@ use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::{View, ViewPart};
+use crate::model::recipients;
 use crate::model::render::platform::{BUNDLES, Platform, ROUTER_UNIT, Record, Source};
 use crate::model::stack::Stack;
 use crate::phases;
@@ -59,6 +60,7 @@ impl Wanted {
         };
         spec.uploads()
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;
+        check_recipients(&spec)?;
         for release in &catalog.releases {
             Wanted::check_bundle(&ClusterSpec {
                 version: release.kubernetes,
@@ -228,6 +230,19 @@ impl Wanted {
         found.part = ViewPart::from(state::platform(&view, source, record));
         Ok(found)
     }
+}
+
+/// Checks each `backup.recipients` of the catalog, before the edge hosts get a copy that their broker would reject.
+fn check_recipients(spec: &PlatformSpec) -> Result<()> {
+    let catalog = &spec.catalog;
+    let plans = catalog.fields["plans"].as_array().into_iter().flatten();
+    for section in plans.chain([&catalog.fields]) {
+        let copy = &section["cluster"]["backup"]["recipients"];
+        if let Some(upload) = catalog.uploads.iter().find(|upload| *copy == upload.to) {
+            recipients::read(&upload.from).context("backup.recipients")?;
+        }
+    }
+    Ok(())
 }
 
 fn read_upload(
