@@ -98,7 +98,7 @@ pub(super) async fn create_credential(
     let issued = api.issue(&member, &member.item, access).await;
     let has_failed =
         |it: &Binding| it.encrypted.is_none() && it.operation.state == OperationState::Failed;
-    // Otherwise it would keep its name from a corrected request.
+    // A binding that failed still occupies the credential's name. Delete it, so that a corrected request can use that name.
     if issued.is_err() && api.named(&member).await.is_ok_and(|it| has_failed(&it)) {
         api.revoke(&member).await?;
     }
