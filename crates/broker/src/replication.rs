@@ -1,20 +1,33 @@
 //! Lets brokers that share an etcd, but no storage, survive the loss of any one of them.
 //!
-//! All serve the API. One, the leader, runs the tasks and so writes the backups; the others copy them from it. A follower is
-//! *in sync* while it has every recorded backup, and only such a one can become the leader. So before the leader records a backup,
-//! each follower either has it or is marked as out of sync.
+//! All brokers serve the API. One, the leader, runs the tasks and so writes the backups; the others copy them from it.
+//!
+//! The invariant is that **every backup directory that the store marks as in sync holds every recorded backup**, and only a broker
+//! with such a directory is elected. The leader's key is attached to its lease, so one term ends before the next begins, and a
+//! former leader can record nothing. Before the leader records a backup, each follower has copied it, has queued it in the pass that
+//! it must finish to get in sync, or has lost its mark. A follower marks itself after a complete pass, in a transaction that fails
+//! if its registration has ended or the leader has failed to reach it since the pass began. A leader that was paused may not know
+//! that its term is over, so a follower uses a listing only after the store has confirmed the term. None of this depends on clocks.
+//!
+//! There are two exceptions. Before the first election no directory is marked, and any that has been used with the store may lead.
+//! And `promote` lets the operator give up the backups that no running broker has. The protocol also assumes that a directory
+//! loses files only together with its [`ID_FILE`]. `simulation::replication` checks the invariant under random faults.
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
-mod roster;
+pub(crate) mod roster;
 
-mod connection;
+pub(crate) mod connection;
 
-mod election;
-mod follower;
-mod leader;
+pub(crate) mod environment;
 
-mod server;
+mod leader_client;
+
+pub(crate) mod election;
+pub(crate) mod follower;
+pub(crate) mod leader;
+
+pub(crate) mod server;
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -31,7 +44,6 @@ use daemon::files::Replacement;
 
 pub(crate) use self::election::promote;
 use self::follower::Follower;
-pub(crate) use self::leader::share;
 use self::roster::Member;
 use crate::model::random;
 use crate::shared::Broker;
@@ -73,7 +85,7 @@ pub(crate) fn start(broker: &Arc<Broker>, auditor: &Arc<Auditor>) -> Result<()> 
         ca,
         token: random::name("", 32),
     };
-    let follower = Arc::new(Follower::new(Arc::clone(broker), member.id.clone()));
+    let follower = Arc::new(Follower::new(member.id.clone()));
     let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
         thread::Builder::new()
             .name(name.to_owned())
@@ -88,14 +100,31 @@ pub(crate) fn start(broker: &Arc<Broker>, auditor: &Arc<Auditor>) -> Result<()> 
     );
     spawn("replication", Box::new(move || server.serve(&listener)))?;
     let (own, auditor) = (Arc::clone(broker), Arc::clone(auditor));
-    let elect = move || repeat(&own, "election", || election::step(&own, &auditor, &member));
+    let elect = move || {
+        repeat(&own, "election", || {
+            auditor.set_leader(own.view.is_leader());
+            own.runtime.block_on(election::step(&*own, &member))
+        })
+    };
     spawn("election", Box::new(elect))?;
     let own = Arc::clone(broker);
     spawn(
         "follower",
-        Box::new(move || repeat(&own, "replication", || follower.step())),
+        Box::new(move || {
+            repeat(&own, "replication", || {
+                own.runtime.block_on(follower.step(&*own))
+            })
+        }),
     )?;
     Ok(())
+}
+
+/// Runs [`leader::share`] on a worker thread, if this broker replicates its backups.
+pub(crate) fn share(broker: &Broker, cluster: &str) -> Result<()> {
+    if broker.config.replication.is_none() {
+        return Ok(());
+    }
+    broker.runtime.block_on(leader::share(broker, cluster))
 }
 
 /// A step's failure is a problem of the broker until it succeeds again.

@@ -3,10 +3,13 @@
 //! The broker's own schedule, tasks, rollouts and reports run against a model of hosts and clusters. Between any two calls of a
 //! task, `events` may strike or another cluster's task may run. `rules` judges every effect by what is true in the `world`. When
 //! the faults stop, the fleet must converge, with an operator who does only what `fleet status` advises.
+//!
+//! That fleet has one broker. [`replication`] simulates several brokers, which elect a leader and copy its backups.
 
 mod backend;
 mod events;
 mod provisioner;
+pub mod replication;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -33,11 +36,25 @@ const CONVERGES_WITHIN: Millis = 12 * HOUR;
 /// # Errors
 /// The first seed that breaks a rule, with its history.
 pub fn run(seeds: Range<u64>) -> Result<BTreeMap<&'static str, u64>, String> {
-    let (first, mut totals) = (World::new(), BTreeMap::new());
-    for seed in seeds {
-        let simulation = Simulation(Mutex::new(first.seeded(seed)));
+    run_seeds(seeds, |world| {
+        let simulation = Simulation(Mutex::new(world.populated()));
         simulation.run();
-        let world = simulation.world();
+        simulation
+            .0
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner)
+    })
+}
+
+/// Gives `simulate` a new world for each seed, and adds up the counts of the worlds that it returns.
+fn run_seeds(
+    seeds: Range<u64>,
+    simulate: impl Fn(World) -> World,
+) -> Result<BTreeMap<&'static str, u64>, String> {
+    let first = World::new();
+    let mut totals = BTreeMap::new();
+    for seed in seeds {
+        let world = simulate(first.with_seed(seed));
         if let Some(violation) = &world.violation {
             let trace = world.trace.join("\n");
             return Err(format!(

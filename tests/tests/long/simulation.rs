@@ -1,4 +1,4 @@
-//! The broker's seeded simulation, at length.
+//! The broker's seeded simulations, at length.
 
 #![expect(clippy::print_stdout, reason = "it reports its figures")]
 
@@ -18,4 +18,21 @@ fn the_first_5000_seeds_keep_the_rules() {
 #[test]
 fn the_next_5000_seeds_keep_the_rules() {
     run(5000..10_000);
+}
+
+fn run_replication(seeds: Range<u64>) {
+    let counts =
+        ::broker::simulation::replication::run(seeds).unwrap_or_else(|history| panic!("{history}"));
+    println!("{counts:#?}");
+    assert!(counts["reply of a former leader"] > 0 && counts["promotion"] > 0);
+}
+
+#[test]
+fn several_brokers_lose_no_backup_in_the_first_750_seeds() {
+    run_replication(0..750);
+}
+
+#[test]
+fn several_brokers_lose_no_backup_in_the_next_750_seeds() {
+    run_replication(750..1500);
 }

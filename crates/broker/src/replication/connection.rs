@@ -1,6 +1,5 @@
 //! The private protocol between brokers: lines of JSON over TLS. A file's content follows its line.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -17,19 +16,19 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::roster::Member;
-use crate::storage::mirror::{Listing, Source, Version};
+use crate::storage::mirror::Version;
 
 const NAME: &str = "broker";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For each read and write. A broker that is busy with a call sends spaces.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: u64 = 256 << 20;
 /// What a copy leaves free on its disk, which may also hold etcd.
 const RESERVE_BYTES: u64 = 1 << 30;
 
 /// A connection starts with the token. Each call gets a `Result`.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Call {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Call {
     /// To the leader, as are the next two.
     Clusters,
     List(String),
@@ -42,10 +41,7 @@ pub(super) enum Call {
 }
 
 /// The calling side.
-pub(super) struct Peer(BufReader<StreamOwned<ClientConnection, TcpStream>>);
-
-/// One cluster's directory on the leader.
-pub(super) struct Remote<'a>(pub &'a mut Peer, pub &'a str);
+pub(crate) struct Peer(BufReader<StreamOwned<ClientConnection, TcpStream>>);
 
 /// A new CA, and the settings of a server with a certificate from it.
 pub(super) fn identity() -> Result<(String, Arc<ServerConfig>)> {
@@ -114,19 +110,10 @@ impl Peer {
         receive::<Result<T, String>>(&mut self.0, MAX_RESPONSE_BYTES)?.map_err(io::Error::other)
     }
 
-    pub(super) fn clusters(&mut self) -> io::Result<BTreeSet<String>> {
-        self.call(&Call::Clusters)
-    }
-}
-
-impl Source for Remote<'_> {
-    fn list(&mut self) -> io::Result<Listing> {
-        self.0.call(&Call::List(self.1.to_owned()))
-    }
-
-    fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()> {
-        let call = Call::Read(self.1.to_owned(), path.to_owned());
-        let Some(Version { bytes, modified }) = self.0.call(&call)? else {
+    /// Creates `to` as a copy of one of the leader's files. Does nothing if that file is gone.
+    pub(super) fn fetch(&mut self, cluster: &str, path: &Path, to: &Path) -> io::Result<()> {
+        let call = Call::Read(cluster.to_owned(), path.to_owned());
+        let Some(Version { bytes, modified }) = self.call(&call)? else {
             return Ok(());
         };
         let mut file = File::options()
@@ -140,7 +127,7 @@ impl Source for Remote<'_> {
                 "the backups' disk would have less than 1 GiB free: free some space",
             ));
         }
-        if io::copy(&mut (&mut self.0.0).take(bytes), &mut file)? < bytes {
+        if io::copy(&mut (&mut self.0).take(bytes), &mut file)? < bytes {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         // The time marks it as complete, so the content must be on disk first.

@@ -1,31 +1,35 @@
 //! Copies the leader's backups.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use tokio::sync::Notify;
 
-use super::connection::{Peer, Remote};
+use super::environment::Environment;
+use super::leader_client::{ClusterDirectory, LeaderClient, LeaderTerm};
 use super::roster::{Member, Replica, Roster, member_key, replica_key};
-use crate::shared::Broker;
 use crate::state::replica;
+use crate::storage::database::keys;
 use crate::storage::{backups, mirror};
 
 /// How often all directories are compared. That finds what no backup announces: deletions, and the work of `fleet run`.
 const PASS_EVERY: Duration = Duration::from_mins(10);
 
-pub(super) struct Follower {
-    broker: Arc<Broker>,
+pub(crate) struct Follower {
     id: String,
-    state: Mutex<State>,
-    copied: Condvar,
+    state: Mutex<CopyProgress>,
+    copied: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct CopyProgress {
     /// Whether a new backup is copied before the leader gets its response. It is set before the store says so.
     is_in_sync: bool,
+    /// Whether a commit that marks this copy as in sync got no response. The store may still apply it at any time.
+    is_commit_in_doubt: bool,
     /// The clusters that this pass has yet to copy.
     pending: BTreeSet<String>,
     /// Those that a thread is copying.
@@ -34,54 +38,63 @@ struct State {
 }
 
 impl Follower {
-    pub(super) fn new(broker: Arc<Broker>, id: String) -> Self {
+    pub(crate) fn new(id: String) -> Self {
         Self {
-            broker,
             id,
             state: Mutex::default(),
-            copied: Condvar::new(),
+            copied: Notify::new(),
         }
     }
 
     /// Compares all directories, if that is due.
-    pub(super) fn step(&self) -> Result<()> {
-        let broker = &*self.broker;
-        if broker.view.is_leader() || !broker.view.is_connected() {
+    pub(crate) async fn step(&self, broker: &impl Environment) -> Result<()> {
+        if broker.view().is_leader() || !broker.view().is_connected() {
             return Ok(());
         }
         // The commit fails if the leader has since found this broker absent, or could not tell it of a backup.
         let mut transaction = broker.transaction();
-        let member = broker.runtime.block_on(async {
-            transaction.entry(&replica_key(&self.id)).await?;
-            transaction.get::<Member>(&member_key(&self.id)).await
-        })?;
-        let roster = self.roster()?;
+        transaction.entry(&replica_key(&self.id)).await?;
+        let member = transaction.get::<Member>(&member_key(&self.id)).await?;
+        let roster = Roster::read(&mut broker.transaction()).await?;
         let (Some(own), Some(leader)) = (member, self.other_leader(&roster)) else {
             return Ok(());
         };
         let is_in_sync = roster.is_in_sync(&self.id);
         {
             let mut state = self.lock();
-            state.is_in_sync = is_in_sync;
-            if is_in_sync && state.last_pass.is_some_and(|it| it.elapsed() < PASS_EVERY) {
+            state.is_commit_in_doubt &= !is_in_sync;
+            state.is_in_sync = is_in_sync || state.is_commit_in_doubt;
+            if is_in_sync
+                && state
+                    .last_pass
+                    .is_some_and(|finished| broker.now() - finished < PASS_EVERY)
+            {
                 return Ok(());
             }
         }
-        self.pass(leader)
-            .with_context(|| format!("cannot copy the backups from {}", leader.name))?;
+        self.pass(broker, leader)
+            .await
+            .with_context(|| format!("cannot copy the backups from {}", leader.member.name))?;
         if !is_in_sync {
             let replica = Replica {
                 name: own.name,
                 in_sync: true,
             };
             transaction.put(replica_key(&self.id), &replica, None);
-            broker.runtime.block_on(transaction.commit())?;
+            let committed = transaction.commit().await;
+            self.lock().is_commit_in_doubt = committed.is_err();
+            committed?;
         }
         Ok(())
     }
 
     /// Follows a new backup of a cluster: at once if this broker counts as in sync, and otherwise in the running pass.
-    pub(super) fn follow(&self, cluster: &str, waits: bool) -> Result<()> {
+    pub(crate) async fn follow(
+        &self,
+        broker: &impl Environment,
+        cluster: &str,
+        waits: bool,
+    ) -> Result<()> {
         {
             let mut state = self.lock();
             if !waits && !state.is_in_sync {
@@ -89,44 +102,43 @@ impl Follower {
                 return Ok(());
             }
         }
-        let roster = self.roster()?;
+        let roster = Roster::read(&mut broker.transaction()).await?;
         let leader = self
             .other_leader(&roster)
             .context("no other broker leads")?;
-        self.copy(&mut Peer::connect(leader)?, cluster)?;
-        Ok(mirror::sync(&self.broker.config.backups.directory)?)
+        self.copy(broker.directory(), &mut leader.connect(broker)?, cluster)
+            .await?;
+        Ok(mirror::sync(broker.directory())?)
     }
 
-    fn pass(&self, leader: &Member) -> Result<()> {
-        let (broker, directory) = (&*self.broker, &self.broker.config.backups.directory);
-        let marker = broker
-            .runtime
-            .block_on(replica::current_marker(&broker.store))?;
-        let (own, mut peer) = (backups::clusters(directory)?, Peer::connect(leader)?);
-        let clusters = peer.clusters()?;
+    async fn pass(&self, broker: &impl Environment, leader: LeaderTerm<'_>) -> Result<()> {
+        let directory = broker.directory();
+        let marker = replica::current_marker(broker.store()).await?;
+        let own = backups::clusters(directory)?;
+        let mut client = leader.connect(broker)?;
+        let clusters = client.clusters().await?;
         self.lock().pending.extend(clusters.iter().cloned());
         let mut failure = None;
         while let Some(cluster) = self.next(failure.is_none()) {
-            if let Err(error) = self.copy(&mut peer, &cluster) {
+            if let Err(error) = self.copy(directory, &mut client, &cluster).await {
                 // One cluster must not keep the others from being copied.
                 failure = Some(error.context(cluster));
-                peer = Peer::connect(leader)?;
+                client.confirm_term().await?;
+                client = leader.connect(broker)?;
             }
         }
         failure.map_or(Ok(()), Err)?;
-        // A directory that the leader has lost still has a record.
-        let recorded = broker
-            .view
-            .with_clusters(|all| BTreeSet::from_iter(all.map(|it| it.name.clone())));
-        for purged in own
-            .difference(&clusters)
-            .filter(|it| !recorded.contains(*it))
-        {
-            backups::remove_directory(&directory.join(purged))?;
+        for cluster in own.difference(&clusters) {
+            // A cluster that still has a record was not purged: the leader has lost its directory, or has created it since the
+            // listing. The store decides, because the view may lag and omits records that it cannot read.
+            let record = broker.transaction().entry(&keys::cluster(cluster)).await?;
+            if record.is_none() {
+                backups::remove_directory(&directory.join(cluster))?;
+            }
         }
         mirror::sync(directory)?;
         replica::mark(directory, marker.as_ref())?;
-        self.lock().last_pass = Some(Instant::now());
+        self.lock().last_pass = Some(broker.now());
         Ok(())
     }
 
@@ -138,43 +150,45 @@ impl Follower {
         next
     }
 
-    fn copy(&self, peer: &mut Peer, cluster: &str) -> Result<()> {
+    async fn copy(
+        &self,
+        directory: &Path,
+        client: &mut LeaderClient<'_, impl Environment>,
+        cluster: &str,
+    ) -> Result<()> {
         ensure!(
             backups::is_cluster(cluster),
             "it is not the name of a cluster"
         );
-        let waited = self
-            .copied
-            .wait_while(self.lock(), |it| it.busy.contains(cluster));
-        waited
-            .unwrap_or_else(PoisonError::into_inner)
-            .busy
-            .insert(cluster.to_owned());
-        let directory = &self.broker.config.backups.directory;
+        loop {
+            let copied = self.copied.notified();
+            if self.lock().busy.insert(cluster.to_owned()) {
+                break;
+            }
+            copied.await;
+        }
         let staging = directory.join(mirror::INCOMING).join(cluster);
         let result = mirror::copy(
-            &mut Remote(peer, cluster),
+            &mut ClusterDirectory { client, cluster },
             &directory.join(cluster),
             &staging,
-        );
+        )
+        .await;
         self.lock().busy.remove(cluster);
-        self.copied.notify_all();
+        self.copied.notify_waiters();
         Ok(result?)
     }
 
-    fn roster(&self) -> Result<Roster> {
-        let mut transaction = self.broker.transaction();
-        Ok(self
-            .broker
-            .runtime
-            .block_on(Roster::read(&mut transaction))?)
+    fn other_leader<'a>(&self, roster: &'a Roster) -> Option<LeaderTerm<'a>> {
+        Some(LeaderTerm {
+            member: roster
+                .leading_member()
+                .filter(|leader| leader.id != self.id)?,
+            lease: roster.term()?,
+        })
     }
 
-    fn other_leader<'a>(&self, roster: &'a Roster) -> Option<&'a Member> {
-        roster.leading_member().filter(|it| it.id != self.id)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CopyProgress> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use store::{KeyValue, LeaseId, Range};
 
 use crate::model::infrastructure::BrokerState;
-use crate::storage::database::{DatabaseError, Transaction, decode, keys};
+use crate::storage::database::{DatabaseError, Transaction, TransactionalStore, decode, keys};
 
 /// A running broker. It has no `Debug`, so that its token cannot reach a log.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Member {
+pub(crate) struct Member {
     /// That of its backup directory.
     pub id: String,
     pub name: String,
@@ -24,20 +24,20 @@ pub(super) struct Member {
 
 /// A backup directory. Its record outlasts its broker.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Replica {
+pub(crate) struct Replica {
     pub name: String,
     pub in_sync: bool,
 }
 
 /// All by the ID of the backup directory.
 #[derive(Default)]
-pub(super) struct Roster {
+pub(crate) struct Roster {
     pub leader: Option<(String, Option<LeaseId>)>,
     pub members: BTreeMap<String, (Member, Option<LeaseId>)>,
     pub replicas: BTreeMap<String, Replica>,
 }
 
-pub(super) fn leader_key() -> String {
+pub(crate) fn leader_key() -> String {
     format!("{}leader", keys::REPLICATION)
 }
 
@@ -49,8 +49,19 @@ pub(super) fn replica_key(id: &str) -> String {
     format!("{}replica/{id}", keys::REPLICATION)
 }
 
+/// Whether the term of the leader that was elected with this lease still lasts.
+pub(super) async fn is_current_term(
+    transaction: &mut Transaction<'_, impl TransactionalStore>,
+    term: LeaseId,
+) -> Result<bool, DatabaseError> {
+    let leader = transaction.entry(&leader_key()).await?;
+    Ok(leader.is_some_and(|entry| entry.lease == Some(term)))
+}
+
 impl Roster {
-    pub(super) async fn read(transaction: &mut Transaction<'_>) -> Result<Self, DatabaseError> {
+    pub(super) async fn read(
+        transaction: &mut Transaction<'_, impl TransactionalStore>,
+    ) -> Result<Self, DatabaseError> {
         let mut roster = Self::default();
         for entry in transaction.read(Range::prefix(keys::REPLICATION)).await? {
             roster.add(&entry)?;
@@ -58,7 +69,7 @@ impl Roster {
         Ok(roster)
     }
 
-    fn add(&mut self, entry: &KeyValue) -> Result<(), DatabaseError> {
+    pub(crate) fn add(&mut self, entry: &KeyValue) -> Result<(), DatabaseError> {
         if entry.key == leader_key() {
             self.leader = Some((decode(entry)?, entry.lease));
         } else if let Some(id) = entry.key.strip_prefix(&member_key("")) {
@@ -72,6 +83,11 @@ impl Roster {
 
     pub(super) fn is_in_sync(&self, id: &str) -> bool {
         self.replicas.get(id).is_some_and(|it| it.in_sync)
+    }
+
+    /// The leader's lease. It identifies the leader's term, because the leader's key is deleted only when that lease ends.
+    pub(crate) fn term(&self) -> Option<LeaseId> {
+        self.leader.as_ref()?.1
     }
 
     pub(super) fn leading_member(&self) -> Option<&Member> {

@@ -1,9 +1,10 @@
 //! Answers the other brokers.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -14,10 +15,11 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde::Serialize;
 
 use super::connection::{Call, IDLE_TIMEOUT, prepare, receive, send};
+use super::environment::Environment;
 use super::follower::Follower;
 use crate::shared::Broker;
 use crate::storage::backups;
-use crate::storage::mirror::{self, Version};
+use crate::storage::mirror::{self, Listing, Version};
 
 /// Above what the most backups that a broker runs at once need.
 const MAX_CONNECTIONS: usize = 1024;
@@ -67,27 +69,14 @@ impl Server {
         let mut input = BufReader::new(StreamOwned::new(tls, tcp));
         let token: String = receive(&mut input, MAX_REQUEST_BYTES)?;
         ensure!(verify_slices_are_equal(token.as_bytes(), self.token.as_bytes()).is_ok());
-        let directory = &self.broker.config.backups.directory;
         loop {
             let (call, output) = (receive(&mut input, MAX_REQUEST_BYTES)?, input.get_mut());
-            match call {
-                Call::Changed { cluster, waits } => self.follow(output, &cluster, waits),
-                // A former leader may lack the newest backups.
-                _ if !self.broker.view.is_leader() => {
-                    send(output, &Err::<(), _>("it is not the leader"))
-                }
-                Call::Clusters => respond(output, backups::clusters(directory)),
-                Call::List(cluster) if backups::is_cluster(&cluster) => {
-                    respond(output, mirror::list(&directory.join(cluster)))
-                }
-                Call::Read(cluster, path)
-                    if backups::is_cluster(&cluster) && mirror::is_relative(&path) =>
-                {
-                    send_file(output, &directory.join(cluster).join(path))
-                }
-                Call::List(_) | Call::Read(..) => {
-                    send(output, &Err::<(), _>("the path is invalid"))
-                }
+            match dispatch(&*self.broker, call) {
+                Ok(Reply::AfterCopy { cluster, waits }) => self.follow(output, &cluster, waits),
+                Ok(Reply::Clusters(names)) => respond(output, io::Result::Ok(names)),
+                Ok(Reply::Listing(listing)) => respond(output, io::Result::Ok(listing)),
+                Ok(Reply::File(path)) => send_file(output, &path),
+                Err(error) => respond(output, Err::<(), _>(error)),
             }?;
         }
     }
@@ -95,7 +84,10 @@ impl Server {
     fn follow(&self, output: &mut Stream, cluster: &str, waits: bool) -> io::Result<()> {
         let (sender, result) = channel();
         thread::scope(|scope| {
-            scope.spawn(move || sender.send(self.follower.follow(cluster, waits)));
+            scope.spawn(move || {
+                let copy = self.follower.follow(&*self.broker, cluster, waits);
+                sender.send(self.broker.runtime.block_on(copy))
+            });
             loop {
                 match result.recv_timeout(IDLE_TIMEOUT / 4) {
                     Ok(result) => return respond(output, result),
@@ -106,6 +98,39 @@ impl Server {
                 }
             }
         })
+    }
+}
+
+/// What a broker sends in response to a [`Call`].
+pub(crate) enum Reply {
+    /// The result of [`Follower::follow`] with these arguments.
+    AfterCopy {
+        cluster: String,
+        waits: bool,
+    },
+    Clusters(BTreeSet<String>),
+    Listing(Listing),
+    /// The version and the content of this file.
+    File(PathBuf),
+}
+
+/// Decides how to respond to an authenticated call.
+pub(crate) fn dispatch(broker: &impl Environment, call: Call) -> io::Result<Reply> {
+    let directory = broker.directory();
+    match call {
+        Call::Changed { cluster, waits } => Ok(Reply::AfterCopy { cluster, waits }),
+        // A former leader may lack the newest backups.
+        _ if !broker.view().is_leader() => Err(io::Error::other("it is not the leader")),
+        Call::Clusters => backups::clusters(directory).map(Reply::Clusters),
+        Call::List(cluster) if backups::is_cluster(&cluster) => {
+            mirror::list(&directory.join(cluster)).map(Reply::Listing)
+        }
+        Call::Read(cluster, path)
+            if backups::is_cluster(&cluster) && mirror::is_relative(&path) =>
+        {
+            Ok(Reply::File(directory.join(cluster).join(path)))
+        }
+        Call::List(_) | Call::Read(..) => Err(io::Error::other("the path is invalid")),
     }
 }
 

@@ -6,11 +6,45 @@ use crate::fixtures::release;
 use crate::model::record::{Cluster, OperationState, Phase};
 use crate::storage::database::decode;
 
+fn requested_seed() -> Option<u64> {
+    let seed = std::env::var("GATEHOUSE_SEED").ok()?;
+    Some(seed.parse().expect("GATEHOUSE_SEED must be a number"))
+}
+
+#[test]
+fn brokers_that_die_pause_and_lag_lose_no_backup_and_converge() {
+    let seed = requested_seed();
+    let counts = replication::run(seed.map_or(0..50, |seed| seed..seed + 1))
+        .unwrap_or_else(|history| panic!("{history}"));
+    println!("{counts:#?}");
+    for event in [
+        "election",
+        "recorded backup",
+        "purge",
+        "kill",
+        "empty disk",
+        "pause",
+        "late commit",
+        "reply of a former leader",
+        "promotion",
+        "refused promotion",
+    ] {
+        assert!(
+            seed.is_some() || counts.contains_key(event),
+            "no seed has the event {event:?}"
+        );
+    }
+}
+
+#[test]
+fn a_seed_repeats_the_history_of_several_brokers() {
+    let history = || replication::simulate(World::new().with_seed(1)).trace;
+    assert_eq!(history(), history());
+}
+
 #[test]
 fn the_rules_hold_under_random_faults_and_the_fleet_converges() {
-    let seed = std::env::var("GATEHOUSE_SEED")
-        .ok()
-        .map(|it| it.parse().unwrap());
+    let seed = requested_seed();
     let counts = run(seed.map_or(0..60, |it| it..it + 1)).unwrap_or_else(|it| panic!("{it}"));
     println!("{counts:#?}");
     let expected = [

@@ -177,7 +177,7 @@ impl World {
             faults: Faults::default(),
             machines: BTreeMap::new(),
             sites: BTreeMap::new(),
-            policy: policy(config.into(), &plans),
+            policy: policy(config.into(), &plans).into(),
             plans,
             records: BTreeMap::new(),
             controls: Controls::default(),
@@ -191,11 +191,17 @@ impl World {
         }
     }
 
-    pub(super) fn seeded(&self, seed: u64) -> Self {
-        let mut world = Self {
+    /// A copy of this world whose random numbers follow from `seed`.
+    pub(super) fn with_seed(&self, seed: u64) -> Self {
+        Self {
             random: seed,
             ..self.clone()
-        };
+        }
+    }
+
+    /// Starts the broker, selects the kinds of faults, and orders the first clusters.
+    pub(super) fn populated(self) -> Self {
+        let mut world = self;
         world.restart_if_killed();
         world.faults.kinds =
             world.below(u64::MAX) | (world.below(u64::MAX) & world.below(u64::MAX));
@@ -309,8 +315,10 @@ impl World {
             self.pass(20 * MINUTE);
             self.check_reports();
         }
-        (self.is_killed, self.policy) =
-            (false, policy(Arc::clone(&self.policy.config), &self.plans));
+        (self.is_killed, self.policy) = (
+            false,
+            policy(Arc::clone(&self.policy.config), &self.plans).into(),
+        );
         if self.rollouts[Subject::Settings as usize]
             .iter()
             .all(|it| it.settings.as_ref() != Some(&self.policy.settings))
@@ -360,8 +368,8 @@ impl World {
     }
 }
 
-fn policy(config: Arc<BrokerConfig>, plans: &PlansFile) -> Arc<Policy> {
-    Arc::new(Policy {
+pub(super) fn policy(config: Arc<BrokerConfig>, plans: &PlansFile) -> Policy {
+    Policy {
         config,
         releases: plans.releases.clone(),
         settings: Settings {
@@ -370,5 +378,5 @@ fn policy(config: Arc<BrokerConfig>, plans: &PlansFile) -> Arc<Policy> {
         },
         keys: Vec::new(),
         retired_keys: Vec::new(),
-    })
+    }
 }

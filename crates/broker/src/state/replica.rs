@@ -4,23 +4,22 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Result;
-use store::Store;
 
 use super::audit::{Marker, STAMP, Stamp};
 use super::directory::{self, MARKERS};
 use crate::storage::backups;
-use crate::storage::database::Transaction;
+use crate::storage::database::{Transaction, TransactionalStore};
 
 /// The store's age at one time.
 pub(crate) struct Age(Marker);
 
-pub(crate) async fn current_marker(store: &Store) -> Result<Option<Age>> {
+pub(crate) async fn current_marker(store: &impl TransactionalStore) -> Result<Option<Age>> {
     let stamp: Option<Stamp> = Transaction::begin(store).get(STAMP).await?;
     Ok(stamp.map(|it| Age(it.marker)))
 }
 
 /// Whether the directory has been used with this store, or the store with no directory.
-pub(crate) async fn has_backups(directory: &Path, store: &Store) -> Result<bool> {
+pub(crate) async fn has_backups(directory: &Path, store: &impl TransactionalStore) -> Result<bool> {
     let is_new = current_marker(store)
         .await?
         .is_none_or(|it| it.0.counter == 0);

@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use store::{Committed, KeyValue, LeaseId, Put, Range, Revision, Store, StoreError};
+use store::{Committed, KeyValue, LeaseId, Listing, Put, Range, Revision, Store, StoreError};
 
 use crate::model::record::Cluster;
 use crate::model::rejection::Rejection;
@@ -110,15 +110,31 @@ pub(crate) fn decode_value<T: DeserializeOwned>(
     serde_json::from_str(record.get()).map_err(corrupt)
 }
 
+/// The calls that a [`Transaction`] makes to its store. The simulation implements them in memory.
+pub(crate) trait TransactionalStore {
+    async fn read_range(&self, range: &Range) -> Result<Listing, StoreError>;
+    async fn commit_changes(&self, changes: &store::Transaction) -> Result<Committed, StoreError>;
+}
+
+impl TransactionalStore for Store {
+    async fn read_range(&self, range: &Range) -> Result<Listing, StoreError> {
+        self.read(std::slice::from_ref(range)).await
+    }
+
+    async fn commit_changes(&self, changes: &store::Transaction) -> Result<Committed, StoreError> {
+        self.commit(changes).await
+    }
+}
+
 /// Reads, then writes that are committed only if nothing that was read has changed.
-pub(crate) struct Transaction<'a> {
-    store: &'a Store,
+pub(crate) struct Transaction<'a, S = Store> {
+    store: &'a S,
     since: Option<Revision>,
     changes: store::Transaction,
 }
 
-impl<'a> Transaction<'a> {
-    pub(crate) fn begin(store: &'a Store) -> Self {
+impl<'a, S: TransactionalStore> Transaction<'a, S> {
+    pub(crate) fn begin(store: &'a S) -> Self {
         Self {
             store,
             since: None,
@@ -127,7 +143,7 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) async fn read(&mut self, range: Range) -> Result<Vec<KeyValue>, DatabaseError> {
-        let listing = self.store.read(std::slice::from_ref(&range)).await?;
+        let listing = self.store.read_range(&range).await?;
         self.since.get_or_insert(listing.revision);
         self.changes.unchanged.push(range);
         Ok(listing.entries)
@@ -212,7 +228,7 @@ impl<'a> Transaction<'a> {
         if self.changes.puts.is_empty() && self.changes.deletes.is_empty() {
             return Ok(Some(self.changes.since));
         }
-        Ok(match self.store.commit(&self.changes).await? {
+        Ok(match self.store.commit_changes(&self.changes).await? {
             Committed::Done(revision) => Some(revision),
             Committed::Conflict => None,
         })

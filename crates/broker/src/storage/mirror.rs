@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -28,9 +30,9 @@ pub(crate) struct Version {
 
 /// The directory that is copied.
 pub(crate) trait Source {
-    fn list(&mut self) -> io::Result<Listing>;
+    async fn list(&mut self) -> io::Result<Listing>;
     /// Creates `to` as a copy of a file, with its modification time. Does nothing if the file is gone.
-    fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()>;
+    async fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()>;
 }
 
 impl Version {
@@ -70,9 +72,13 @@ pub(crate) fn list(root: &Path) -> io::Result<Listing> {
 }
 
 /// Makes `target` a copy of `source`. It changes only when `staging` has all new files, and keeps its files if the source has none.
-pub(crate) fn copy(source: &mut dyn Source, target: &Path, staging: &Path) -> io::Result<()> {
+pub(crate) async fn copy(
+    source: &mut impl Source,
+    target: &Path,
+    staging: &Path,
+) -> io::Result<()> {
     let local = list(target)?;
-    let mut wanted = source.list()?;
+    let mut wanted = source.list().await?;
     for _ in 0..MAX_ROUNDS {
         if wanted == local || wanted.is_empty() {
             return backups::remove_directory(staging);
@@ -88,9 +94,9 @@ pub(crate) fn copy(source: &mut dyn Source, target: &Path, staging: &Path) -> io
             let to = staging.join(path);
             backups::create_directory(to.parent().unwrap_or(staging))?;
             backups::remove_file(&to)?;
-            source.fetch(path, &to)?;
+            source.fetch(path, &to).await?;
         }
-        let (staged, after) = (list(staging)?, source.list()?);
+        let (staged, after) = (list(staging)?, source.list().await?);
         if after == wanted && changed.iter().all(|it| staged.get(it.0) == Some(it.1)) {
             for (path, _) in changed {
                 let to = target.join(path);
@@ -117,12 +123,12 @@ pub fn freeze(directory: &Path, target: &Path) -> io::Result<()> {
     for cluster in backups::clusters(directory)? {
         let (mut source, to) = (Links(directory.join(&cluster)), target.join(&cluster));
         let staging = target.join(INCOMING);
-        if copy(&mut source, &to, &staging).is_err() {
+        if copy_locally(&mut source, &to, &staging).is_err() {
             // One tenant's constant backups must not stop the copy of all others.
-            for path in source.list()?.keys() {
+            for path in list(&source.0)?.keys() {
                 backups::create_directory(to.join(path).parent().unwrap_or(&to))?;
                 existing(fs::remove_file(to.join(path)))?;
-                source.fetch(path, &to.join(path))?;
+                source.link(path, &to.join(path))?;
             }
             backups::remove_directory(&staging)?;
         }
@@ -135,15 +141,29 @@ pub(crate) fn sync(directory: &Path) -> io::Result<()> {
     Ok(nix::unistd::syncfs(File::open(directory)?)?)
 }
 
+/// Runs a [`copy`] from a source on this host, which needs no runtime.
+fn copy_locally(source: &mut impl Source, target: &Path, staging: &Path) -> io::Result<()> {
+    match pin!(copy(source, target, staging)).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("a local source never suspends"),
+    }
+}
+
 struct Links(PathBuf);
 
+impl Links {
+    fn link(&self, path: &Path, to: &Path) -> io::Result<()> {
+        existing(fs::hard_link(self.0.join(path), to)).map(drop)
+    }
+}
+
 impl Source for Links {
-    fn list(&mut self) -> io::Result<Listing> {
+    async fn list(&mut self) -> io::Result<Listing> {
         list(&self.0)
     }
 
-    fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()> {
-        existing(fs::hard_link(self.0.join(path), to)).map(drop)
+    async fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()> {
+        self.link(path, to)
     }
 }
 
@@ -191,12 +211,12 @@ mod tests {
     }
 
     impl Source for Changing {
-        fn list(&mut self) -> io::Result<Listing> {
-            self.count().and_then(|()| self.links.list())
+        async fn list(&mut self) -> io::Result<Listing> {
+            self.count().and_then(|()| list(&self.links.0))
         }
 
-        fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()> {
-            self.count().and_then(|()| self.links.fetch(path, to))
+        async fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()> {
+            self.count().and_then(|()| self.links.link(path, to))
         }
     }
 
@@ -214,7 +234,7 @@ mod tests {
                 changes_at,
                 fails_at,
             };
-            let expected = match copy(&mut source, &to, &staging) {
+            let expected = match copy_locally(&mut source, &to, &staging) {
                 Ok(()) => list(&from).unwrap(),
                 Err(_) => old,
             };
@@ -227,7 +247,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let [from, to, staging] = ["from", "to", "staging"].map(|it| root.path().join(it));
         write_backup(&to, 1);
-        copy(&mut Links(from), &to, &staging).unwrap();
+        copy_locally(&mut Links(from), &to, &staging).unwrap();
         assert_eq!(list(&to).unwrap().len(), 3);
     }
 

@@ -1,0 +1,94 @@
+//! Everything outside the protocol that it uses: the store, the backup directory, the clock and the other brokers.
+//!
+//! The protocol is written as futures so that the simulation can interleave and suspend its steps on one thread. In a real broker,
+//! calls to other brokers block, so a future that makes them must run with `block_on` on a thread of its own.
+
+use std::io;
+use std::panic::resume_unwind;
+use std::path::Path;
+use std::thread;
+use std::time::Instant;
+
+use anyhow::Result;
+use serde::de::DeserializeOwned;
+use store::Store;
+
+use super::connection::{Call, Peer};
+use super::roster::Member;
+use crate::shared::Broker;
+use crate::storage::database::{Transaction, TransactionalStore};
+use crate::storage::view::View;
+
+/// One broker process, real or simulated.
+pub(crate) trait Environment {
+    type Store: TransactionalStore;
+    type Connection: PeerConnection;
+
+    fn store(&self) -> &Self::Store;
+    fn view(&self) -> &View;
+    /// The broker's backup directory.
+    fn directory(&self) -> &Path;
+    fn now(&self) -> Instant;
+    fn connect(&self, member: &Member) -> Result<Self::Connection>;
+    /// Makes the calls concurrently, and returns their results in the same order.
+    async fn call_all(&self, calls: &[(&Member, Call)]) -> Vec<Result<()>>;
+
+    fn transaction(&self) -> Transaction<'_, Self::Store> {
+        Transaction::begin(self.store())
+    }
+}
+
+/// A connection to another broker.
+pub(crate) trait PeerConnection {
+    async fn request<T: DeserializeOwned>(&mut self, call: &Call) -> io::Result<T>;
+    /// Creates `to` as a copy of a file in a cluster's directory. Does nothing if that file is gone.
+    async fn download(&mut self, cluster: &str, path: &Path, to: &Path) -> io::Result<()>;
+}
+
+impl Environment for Broker {
+    type Store = Store;
+    type Connection = Peer;
+
+    fn store(&self) -> &Store {
+        &self.store
+    }
+
+    fn view(&self) -> &View {
+        &self.view
+    }
+
+    fn directory(&self) -> &Path {
+        &self.config.backups.directory
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn connect(&self, member: &Member) -> Result<Peer> {
+        Peer::connect(member)
+    }
+
+    async fn call_all(&self, calls: &[(&Member, Call)]) -> Vec<Result<()>> {
+        thread::scope(|scope| {
+            let threads =
+                Vec::from_iter(calls.iter().map(|(member, call)| {
+                    scope.spawn(move || Ok(Peer::connect(member)?.call(call)?))
+                }));
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+                .collect()
+        })
+    }
+}
+
+impl PeerConnection for Peer {
+    async fn request<T: DeserializeOwned>(&mut self, call: &Call) -> io::Result<T> {
+        self.call(call)
+    }
+
+    async fn download(&mut self, cluster: &str, path: &Path, to: &Path) -> io::Result<()> {
+        self.fetch(cluster, path, to)
+    }
+}
