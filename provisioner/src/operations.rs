@@ -3,6 +3,9 @@
 //! An operation takes a parsed spec, its options and an [`Environment`], and blocks until it returns a value or an [`Error`].
 //! It connects to the hosts once, and one that changes them holds their locks throughout. It prints nothing and has no
 //! process-wide state, so one process may run operations on many clusters at the same time.
+//!
+//! This module is stable, together with the types that its signatures name: a program that compiles with one release compiles with
+//! the next. `tests/tests/provisioner/library.rs` pins it. The crate's other modules are internal.
 
 mod apply;
 pub mod backup;

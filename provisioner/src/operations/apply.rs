@@ -65,7 +65,8 @@ pub fn apply(
     options: &ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<Applied, Error> {
-    let mut reconciler = Reconciler::connect(wanted, options.clone(), environment)?;
+    let mut reconciler =
+        Reconciler::connect(wanted, options.with_deprecated_fields(), environment)?;
     let applied = reconciler.run(Rotation::Nothing)?;
     // Not after a rotation or a restore, which it must not cut short.
     wait_until_serving(wanted, &reconciler.site).context("all changes are applied")?;

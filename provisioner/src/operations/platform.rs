@@ -1,6 +1,7 @@
 //! The operations that only the platform has. Its hosts are managed like those of a cluster, with other components.
 
 pub(crate) mod audit;
+mod deprecated;
 mod manifests;
 mod options;
 mod rehearsal;
@@ -21,6 +22,8 @@ use config::cluster::Host;
 use config::platform::PlatformSpec;
 
 pub use self::audit::{AuditEntry, audit_log};
+#[allow(deprecated, reason = "callers get the warning")]
+pub use self::deprecated::{WantedPlatform, apply, maintain};
 pub(crate) use self::manifests::with_installed_bundles;
 pub use self::options::Options;
 pub use self::rehearsal::rehearse;
@@ -56,6 +59,7 @@ pub fn plan(
     options: &super::ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<(Plan, Vec<Problem>), Error> {
+    let options = &options.with_deprecated_fields();
     let site = connect(wanted, &options.platform, environment)?;
     let found = wanted.look(&site)?;
     let mut view = options.departures.view(wanted, &found);
@@ -74,7 +78,8 @@ pub fn rotate(
     options: &super::ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<(), Error> {
-    let mut reconciler = Reconciler::connect(wanted, options.clone(), environment)?;
+    let mut reconciler =
+        Reconciler::connect(wanted, options.with_deprecated_fields(), environment)?;
     if options.platform.rotate.contains(&Secret::Cas) {
         for step in [Step::Trust, Step::Use, Step::Forget] {
             reconciler.options.platform.changes_trust = step != Step::Use;

@@ -42,6 +42,12 @@ pub struct Options {
     pub(crate) is_logged: bool,
     /// Where lost data comes from.
     pub backup: Option<PlatformBackup>,
+    /// Edge hosts to remove without a connection to them.
+    #[deprecated(since = "0.3.0", note = "use `ApplyOptions::departures`")]
+    pub abandon: BTreeSet<String>,
+    /// Take over the hosts' locks even if their holder is still active.
+    #[deprecated(since = "0.3.0", note = "use `ApplyOptions::force_lock`")]
+    pub force_lock: bool,
 }
 
 impl Options {
