@@ -26,6 +26,7 @@ pub mod hosts;
 pub mod interrupt;
 pub mod process;
 pub mod program;
+pub mod released;
 pub mod results;
 pub mod servers;
 #[allow(unsafe_code)]

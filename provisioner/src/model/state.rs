@@ -10,6 +10,8 @@ pub(crate) mod mutual_tls;
 pub(crate) mod nodes;
 pub(crate) mod records;
 pub(crate) mod registry;
+#[cfg(test)]
+mod released;
 mod requests;
 mod scheduling;
 mod volumes;

@@ -393,3 +393,39 @@ fn is_in_memory(file: &Path) -> bool {
 fn short_name(of: &[u8]) -> String {
     to_hex(&digest(&SHA256, of).as_ref()[..16])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_and_addresses_that_released_versions_kept_are_read() {
+        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
+        for (commit, configuration, routes, host, names) in [
+            (
+                "370a32f",
+                "/var/lib/gatehouse/site/router.yaml",
+                "routes.d/shop.yaml",
+                "shop.example.org",
+                0,
+            ),
+            (
+                "9c1b885",
+                "/var/lib/site/names.yaml",
+                "named.yaml",
+                "named.k8s.example.org",
+                1,
+            ),
+        ] {
+            let last_good = LastGood::new(
+                &released.join(commit).join("router"),
+                Path::new(configuration),
+            );
+            let routes = Path::new(configuration).with_file_name(routes);
+            let (path, content) = last_good.load(&routes_unit(&routes)).unwrap().remove(0);
+            assert_eq!(path, routes);
+            assert!(String::from_utf8(content).unwrap().contains(host));
+            assert_eq!(last_good.addresses().len(), names);
+        }
+    }
+}

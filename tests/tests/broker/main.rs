@@ -11,6 +11,7 @@ mod login;
 mod maintenance;
 mod platform;
 mod pool;
+mod released;
 mod replication;
 mod safety;
 mod several;

@@ -13,7 +13,7 @@ use crate::store::{fails, succeeds};
 const PREFIX: &str = "/gatehouse-broker/";
 
 pub(crate) struct Site {
-    etcd: Cluster,
+    pub(crate) etcd: Cluster,
     pub(crate) world: Arc<World>,
     _place: (Claim, Folder),
 }

@@ -19,6 +19,7 @@ mod isolation;
 mod mends;
 mod network_policy;
 mod nft;
+mod released;
 mod rollback;
 mod site;
 mod tc;

@@ -86,7 +86,11 @@ fn write_backup(directory: &Path, snapshot: &[u8]) {
     archive.into_inner().unwrap().finish().unwrap();
 }
 
-fn write_bundle(directory: &Path, version: &str, binaries: [(&str, &Path); 2]) {
+pub(crate) fn write_bundle<const N: usize>(
+    directory: &Path,
+    version: &str,
+    binaries: [(&str, &Path); N],
+) {
     let items = binaries.map(|(name, source)| {
         let bytes = fs::read(source).unwrap();
         fs::write(directory.join(name), &bytes).unwrap();
@@ -97,7 +101,7 @@ fn write_bundle(directory: &Path, version: &str, binaries: [(&str, &Path); 2]) {
     });
     fs::write(
         directory.join("bundle.json"),
-        json!({"format": 1, "items": items}).to_string(),
+        json!({"format": 1, "items": items.as_slice()}).to_string(),
     )
     .unwrap();
 }

@@ -6,4 +6,6 @@ mod agent;
 mod backup_verify;
 mod balance;
 mod check;
+mod library;
 mod linking;
+mod released;

@@ -12,6 +12,7 @@ mod metrics;
 mod mutual_tls;
 mod ports;
 mod registrar;
+mod released;
 mod restore;
 mod route_options;
 mod single_router;

@@ -139,3 +139,46 @@ impl Receipt {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn receipts_of_released_versions_are_read_whole() {
+        for host in [
+            "370a32f/hosts/m1",
+            "370a32f/hosts/w1",
+            "9c1b885/hosts/m1",
+            "9c1b885/hosts/edge-1",
+            "23652c31/hosts/edge-1",
+            "23652c31/hosts/edge-2",
+        ] {
+            let file = format!(
+                "{}/../../tests/released/{host}/receipt.json",
+                env!("CARGO_MANIFEST_DIR")
+            );
+            let mut stored: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+            let receipt = Receipt::deserialize(&stored).unwrap();
+            assert_eq!(
+                receipt.file("/etc/nodeguard/nodeguard.yaml"),
+                Some(false),
+                "{host}"
+            );
+            // The first release did not write `found`, `chains` and `previous`.
+            let add = |object: Option<&mut Value>, name: &str, default: Value| {
+                if let Some(Value::Object(fields)) = object {
+                    fields.entry(name).or_insert(default);
+                }
+            };
+            for made in stored["made"].as_array_mut().unwrap() {
+                add(made.get_mut("trace"), "found", json!({}));
+                add(made.get_mut("rules"), "chains", json!([]));
+            }
+            add(Some(&mut stored), "previous", json!({}));
+            assert_eq!(json!(receipt), stored, "{host}");
+        }
+    }
+}

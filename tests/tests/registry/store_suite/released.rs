@@ -1,9 +1,9 @@
 //! What released versions have stored (`tests/released`), opened and shown as the API shows it.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+pub(crate) use harness::released::file;
 use registry::auth::{Role, TokenSource, Tokens};
 use registry::change::represent;
 use registry::record::Token;
@@ -12,14 +12,8 @@ use registry::view::View;
 use registry_client::token::BearerToken;
 use serde_json::{Value, json};
 
-/// Their commits.
+/// The commits of those that have a `holds.json`. [`crate::released`] opens the data of the later ones.
 pub(crate) const ALL: [&str; 1] = ["82a4f51"];
-
-/// A file of the release of this commit.
-pub(crate) fn file(release: &str, name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
-    folder.join(release).join(name)
-}
 
 /// Everything that was stored is there, and nothing is left out.
 pub(crate) fn check(release: &str, listing: Listing) {

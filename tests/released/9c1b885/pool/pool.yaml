@@ -1,0 +1,1 @@
+{"state": "state", "reimage": {"command": ["sh", "-c", "echo $GATEHOUSE_HOST >>hooks.log"]}, "hosts": [{"name": "leased", "address": "10.0.7.11"}, {"name": "unfit", "address": "10.0.7.12"}, {"name": "freed-last", "address": "10.0.7.13"}, {"name": "freed-first", "address": "10.0.7.14"}, {"name": "never-used", "address": "10.0.7.15"}]}
