@@ -182,7 +182,7 @@ impl Mapping for PlatformSpec {
         let registry_from = f.optional(
             "registry_from",
             "Addresses or CIDR ranges that may reach the route registry on port 8444, besides the edge hosts and the pool's hosts. \
-             Default: private addresses; on a platform that 0.2.0 installed, any address.",
+             Default: private addresses; on a platform that 0.2.0 (`9c1b885`) installed, any address.",
             list(ip_range()).of_length(0..=1000),
         );
         let maintenance = f.defaulted(

@@ -78,11 +78,11 @@ subject() {
         router) needs='edge guard postgres sshd haproxy:haproxy keepalived:keepalived ngtcp2-client:gtlsclient pebble:pebble' crates=router binaries='router nodeguard' ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge etcd hosts parts' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
+        provisioner) needs='edge etcd hosts parts kubernetes' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
         broker) needs='edge etcd glewlwyd' crates='broker client' binaries='provisioner provisioner-agent gatehouse' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
-        docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner gatehouse' ;;
+        docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner provisioner-agent gatehouse' ;;
         fast) needs=openssl:openssl crates='config terminal daemon certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod compatibility;
 mod manual;
 mod quick_start;
 mod references;

@@ -3,7 +3,7 @@
 mod access_log;
 mod commands;
 mod limits;
-mod metrics;
+pub(crate) mod metrics;
 mod versions;
 
 use std::fs;

@@ -110,7 +110,7 @@ fn every_quoted_message_is_in_the_source() {
 }
 
 /// Without unit tests and comments, and with continued string literals joined.
-fn source_below(path: &Path) -> String {
+pub(crate) fn source_below(path: &Path) -> String {
     if path.file_stem().is_some_and(|it| it == "tests") {
         return String::new();
     }

@@ -24,15 +24,7 @@ fn every_metric_is_listed() {
 
 #[test]
 fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
-    let now = Instant::now();
-    let all = [
-        router(),
-        RegistrarMetrics::new(now).render(now),
-        node_guard(),
-        provisioner(),
-        broker(),
-    ]
-    .concat();
+    let all = expositions();
     let renamed = read("docs/reference/renamed.md");
     for file in [
         "docs/monitoring/alerts.yaml",
@@ -59,6 +51,19 @@ fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
             );
         }
     }
+}
+
+/// The metrics of all programs.
+pub(crate) fn expositions() -> String {
+    let now = Instant::now();
+    [
+        router(),
+        RegistrarMetrics::new(now).render(now),
+        node_guard(),
+        provisioner(),
+        broker(),
+    ]
+    .concat()
 }
 
 /// Old names have a table of their own, in `docs/reference/renamed.md`.
