@@ -301,7 +301,12 @@ fn help_and_version_are_no_errors() {
     let version = run(&["--version"]).stdout;
     let commit = version.strip_prefix(concat!("router ", env!("CARGO_PKG_VERSION"), " ("));
     let commit = commit.and_then(|it| it.strip_suffix(")\n")).unwrap();
-    let is_checkout = std::fs::exists(concat!(env!("CARGO_MANIFEST_DIR"), "/../.git")).unwrap();
+    // The source may come without a repository, or with one that has no commit.
+    let head = std::process::Command::new("git")
+        .args(["--git-dir=../.git", "rev-parse", "--verify", "HEAD"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output();
+    let is_checkout = head.is_ok_and(|output| output.status.success());
     assert!(
         u64::from_str_radix(commit, 16).is_ok() || !is_checkout,
         "{version}"
