@@ -26,7 +26,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     release::CLIENT_UPGRADE,
     ("the isolation is checked", check_isolation),
     ("Kubernetes is upgraded", upgrade),
-    ("a volume is backed up", back_up),
+    ("a volume is backed up", back_up_again),
     ("a volume moves", move_volume),
     ("the replaced host scans", scan),
 ];
@@ -139,18 +139,23 @@ fn upgrade(day: &mut Day) -> Result<()> {
     day.database.check("the upgrade")
 }
 
-/// The first backup is a full one, and a later one is an increment.
 fn back_up(day: &mut Day) -> Result<()> {
-    let before = restore_points(&day.platform)?;
     let request = json!({"back_up_volumes": true});
     day.database
         .writing(|| day.platform.update("acme", &request, &day.office))?;
+    day.database.check("the backup")
+}
+
+/// This build adds to the repository that the last release has created.
+fn back_up_again(day: &mut Day) -> Result<()> {
+    let before = restore_points(&day.platform)?;
+    back_up(day)?;
     let after = restore_points(&day.platform)?;
     ensure!(
-        after.len() > before.len(),
+        after.len() >= 2 && after.last() > before.last(),
         "the restore points were {before:?}, and are {after:?}"
     );
-    day.database.check("the backup")
+    Ok(())
 }
 
 /// Restores the oldest point into a new claim, and starts a second database on it.
