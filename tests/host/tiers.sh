@@ -6,7 +6,6 @@ set -eu
 SUBJECTS='router registry guard provisioner broker clusters harness docs'
 CLUSTER='edge hosts parts kubernetes'
 WIREGUARD=wireguard-go:wireguard-go
-PLAYGROUND='dnsmasq-base:dnsmasq pebble:pebble jq:jq'
 
 tier() {
     [ "${1-}" != fresh ] || { shift; fresh "$@"; return; }
