@@ -361,7 +361,7 @@ demo() {
 }
 
 demo_cluster() {
-    prepare_cluster kubernetes
+    case $1 in broker*) prepare_cluster 'kubernetes pebble:pebble' ;; *) prepare_cluster kubernetes ;; esac
     exec_as_root "$target/debug/demo" "$@"
 }
 

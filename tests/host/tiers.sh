@@ -177,7 +177,7 @@ drills_tier() {
     for name in $names; do
         case $name in
             debian_kernel) all="$all qemu postgres $WIREGUARD" ;;
-            libvirt) all="$all libvirt" ;;
+            libvirt) all="$all libvirt pebble:pebble" ;;
             kubeadm) all="$all kubernetes-docker" ;;
             upgrade | mishaps) all="$all kubernetes-previous" ;;
         esac

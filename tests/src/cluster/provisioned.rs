@@ -7,8 +7,8 @@ pub mod database;
 mod isolation;
 mod kills;
 pub mod objects;
-pub mod on_demand;
 mod people;
+pub mod platform;
 mod releases;
 mod resizes;
 mod shop;
@@ -177,7 +177,24 @@ impl Site {
     /// # Errors
     /// If it cannot be written.
     pub fn write_cluster(&self, plan: &ClusterPlan) -> Result<PathBuf> {
-        let door = &self.fleet.routers[0];
+        let router = self.fleet.routers[0].host.v4;
+        let registry = format!(
+            "registry:\n\
+             \x20 addresses: [\"https://{router}:{API_PORT}\"]\n\
+             \x20 ca: {}/ca.pem\n\
+             \x20 credentials: {{certificate: operator.crt, key: operator.key}}\n",
+            self.fleet.home().display(),
+        );
+        self.write_cluster_behind(router, &registry, plan)
+    }
+
+    /// Does [`Site::write_cluster`] with this router, and this text for the section `registry`.
+    fn write_cluster_behind(
+        &self,
+        router: IpAddr,
+        registry: &str,
+        plan: &ClusterPlan,
+    ) -> Result<PathBuf> {
         let kind = if plan.workers == 0 {
             "single"
         } else {
@@ -187,19 +204,12 @@ impl Site {
             "name: {}\nplan: {kind}\nversion: \"{}\"\nruntime: {}\nbundle: {}\n\
              allow_cgroup_v1: true\n\
              dns: {{zone: {ZONE}}}\n\
-             routers: [{{name: edge-1, addresses: [\"{}\"]}}]\n\
-             registry:\n\
-             \x20 addresses: [\"https://{}:{API_PORT}\"]\n\
-             \x20 ca: {}/ca.pem\n\
-             \x20 credentials: {{certificate: operator.crt, key: operator.key}}\n{}",
+             routers: [{{name: edge-1, addresses: [\"{router}\"]}}]\n{registry}{}",
             plan.name,
             self.version("kubelet")?,
             plan.runtime,
             // Quoted, whatever characters the path has.
             serde_json::to_string(&self.bundle)?,
-            door.host.v4,
-            door.host.v4,
-            self.fleet.home().display(),
             plan.more,
         );
         for (field, letter, count) in [

@@ -140,6 +140,36 @@ impl Pebble {
         format!("http://{}{path}", self.port(DNS_MANAGEMENT_PORT))
     }
 
+    /// The address of its name server.
+    #[must_use]
+    pub fn name_server(&self) -> SocketAddr {
+        self.port(DNS_PORT)
+    }
+
+    /// Makes every name resolve to this address.
+    ///
+    /// # Errors
+    /// If the name server does not respond.
+    pub fn resolve_all_to(&self, address: IpAddr) -> Result<()> {
+        self.change_dns("/set-default-ipv4", &json!({"ip": address}))
+    }
+
+    /// Adds a TXT record for a name that ends with a dot.
+    ///
+    /// # Errors
+    /// If the name server does not respond.
+    pub fn add_txt_record(&self, name: &str, value: &str) -> Result<()> {
+        self.change_dns("/set-txt", &json!({"host": name, "value": value}))
+    }
+
+    fn change_dns(&self, path: &str, change: &Value) -> Result<()> {
+        Tool::new("curl")
+            .args(["-fsS", "--data", &change.to_string(), &self.dns_url(path)])
+            .namespace(self.namespace.as_ref())
+            .succeed()
+            .map(drop)
+    }
+
     /// The `acme:` section of a router that uses it, with more indented lines.
     #[must_use]
     pub fn section(&self, more: &str) -> String {

@@ -1,62 +1,59 @@
 //! A broker orders a cluster from libvirt: Debian 13 with its own kernel, cloud-init, AppArmor and cgroup v2. Needs root.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use harness::cluster::bundle::Bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
 use harness::cluster::provisioned::objects::{ingress, web};
-use harness::cluster::provisioned::on_demand::{OnDemand, Request};
+use harness::cluster::provisioned::platform::{Platform, Request};
 use harness::cluster::provisioned::{Person, ZONE, shop};
 
 const PLAN: &str = "single";
-const BINDING: &str = "shop/service_bindings/admin";
 
 #[test]
 fn a_cluster_on_a_debian_13_machine_is_ordered_serves_and_is_deleted() {
     let bundle = Bundle::for_debian_13().unwrap();
-    let mut service = OnDemand::start_with_libvirt("libvirt", bundle.folder()).unwrap();
-    let (tenant, began) = (service.tenant("acme"), Instant::now());
+    let mut platform = Platform::start_with_libvirt("libvirt", bundle.folder()).unwrap();
+    let mut tenant = platform.tenant("acme");
+    // An order takes a quarter of an hour on two cores.
+    tenant.timeout = Duration::from_mins(30);
+    let began = Instant::now();
     let report = |what: &str| eprintln!("{:4} s: {what}", began.elapsed().as_secs());
     let order = Request::order("shop", PLAN, None);
     let accepted = tenant.send(&order).unwrap();
     let name = accepted.cluster().unwrap();
-    service
-        .follow(&tenant, &order.last_operation(&accepted).unwrap(), report)
-        .unwrap();
-    service
-        .complete(&tenant, &Request::bind(BINDING, PLAN))
-        .unwrap();
-    let binding = tenant.send(&Request::fetch(BINDING)).unwrap();
-    let person = service.holder("shop", &binding, &[&name]).unwrap();
+    let poll = order.last_operation(&accepted).unwrap();
+    tenant.follow(&poll, report).unwrap();
+    let person = platform.bind(&tenant, "shop", "admin").unwrap();
     let node = person.kubectl(&["get", "nodes", "-o", "wide"]).unwrap();
     report(&node);
     assert!(node.contains("Debian GNU/Linux 13") && node.contains("-cloud-amd64"));
 
-    deploy(&service, &person, &name);
-    serves(&mut service, &person, &name);
+    deploy(&platform, &person, &name);
+    serves(&mut platform, &person, &name);
     report("the shop serves");
 
-    service
+    platform
         .complete(&tenant, &Request::delete("shop", PLAN))
         .unwrap();
     let left = "virsh -q list --all --name; ls /var/lib/libvirt/images/gatehouse";
-    let left = service
+    let left = platform
         .site
         .host("hypervisor")
         .succeed(&["sh", "-ec", left]);
     assert_eq!(left.unwrap().trim(), "lock");
-    assert!(!service.backups(&name).is_empty());
+    assert!(!platform.backups(&name).unwrap().is_empty());
     report("deleted");
 }
 
-fn deploy(service: &OnDemand, person: &Person, cluster: &str) {
-    let file = service.site.home.join("web.tar");
+fn deploy(platform: &Platform, person: &Person, cluster: &str) {
+    let file = platform.site.home.join("web.tar");
     Image::web(&Parts::get().unwrap())
         .unwrap()
         .save(&file)
         .unwrap();
-    let import = service.in_guest("/opt/gatehouse/bin/ctr --namespace=k8s.io images import -");
+    let import = platform.in_guest("/opt/gatehouse/bin/ctr --namespace=k8s.io images import -");
     import
         .unwrap()
         .input(std::fs::read(file).unwrap())
@@ -77,8 +74,8 @@ fn deploy(service: &OnDemand, person: &Person, cluster: &str) {
 }
 
 /// The pod responds through the router, with a cgroup v2 limit and an AppArmor profile.
-fn serves(service: &mut OnDemand, person: &Person, cluster: &str) {
-    let served = service.until("the shop", |_| {
+fn serves(platform: &mut Platform, person: &Person, cluster: &str) {
+    let served = platform.until("the shop", |_| {
         Ok(person
             .get(&shop(cluster))
             .ok()

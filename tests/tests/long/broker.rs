@@ -2,15 +2,16 @@
 
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::on_demand::{OnDemand, Reimaged, Request, Settings, Tenant};
-use harness::cluster::provisioned::{ClusterPlan, Person};
+use harness::cluster::provisioned::Person;
+use harness::cluster::provisioned::platform::{Platform, Reimaged, Request, Tenant};
+use serde_json::json;
 
 const SHOP: &str = "shop";
 const BINDING: &str = "shop/service_bindings/admin";
 const PLAN: &str = "clustered";
 
 struct Shop {
-    service: OnDemand,
+    platform: Platform,
     tenant: Tenant,
     name: String,
     person: Person,
@@ -19,13 +20,11 @@ struct Shop {
 #[test]
 fn an_ordered_cluster_survives_a_killed_broker_drift_and_a_dead_worker() {
     let bundle = Bundle::current().unwrap();
-    let settings = Settings {
-        backups: "every: 1m",
-        maintenance: "check_every: 10s, replace_after: 15s",
-    };
-    // The pool decides their roles. `Site::write_cluster` needs an m1.
-    let service = OnDemand::start("broker", &["m1", "m2", "m3"], bundle.folder(), settings);
-    let mut shop = a_killed_broker_resumes_a_creation(service.unwrap());
+    let mut platform = Platform::boot("broker", &["h1", "h2", "h3"], bundle.folder()).unwrap();
+    *platform.field("broker.backups.every") = json!("1m");
+    *platform.field("broker.maintenance") = json!({"check_every": "10s", "replace_after": "15s"});
+    platform.install().unwrap();
+    let mut shop = a_killed_broker_resumes_a_creation(platform);
     let mut checks = Checks::default();
     checks.run(|| drift_is_repaired(&mut shop));
     a_claim_that_appears_during_the_drain_keeps_the_worker(&mut shop);
@@ -35,41 +34,39 @@ fn an_ordered_cluster_survives_a_killed_broker_drift_and_a_dead_worker() {
     checks.run(|| backups_are_taken_periodically(&mut shop));
     checks.run(|| an_unbind_revokes_the_token(&mut shop));
     checks.run(|| a_delete_during_a_creation_leaves_nothing(&mut shop));
+    shop.platform.run_on_cluster(SHOP, &["verify"]).unwrap();
 }
 
-fn a_killed_broker_resumes_a_creation(mut service: OnDemand) -> Shop {
-    let tenant = service.tenant("acme");
+fn a_killed_broker_resumes_a_creation(mut platform: Platform) -> Shop {
+    let tenant = platform.tenant("acme");
     // Test hosts can be asked for less than they have, not for more: the resize goes from medium to small.
-    let parameters = serde_json::json!({"workers": 2, "size": "medium"});
+    let parameters = json!({"workers": 2, "size": "medium"});
     let order = Request::order(SHOP, PLAN, Some(parameters));
     let accepted = tenant.send(&order).unwrap();
     let name = accepted.cluster().unwrap();
     let poll = order.last_operation(&accepted).unwrap();
-    let reached = service.until("the control plane", |_| {
+    let reached = platform.until("the control plane", |_| {
         let progress = tenant.send(&poll)?.body["description"].to_string();
         Ok(progress.contains("control plane").then_some(()))
     });
     reached.unwrap();
-    service.kill_broker();
-    let hosts = service.leased(&name).unwrap();
+    platform.kill_broker().unwrap();
+    let hosts = platform.leased(&name).unwrap();
     assert_eq!(hosts.len(), 3);
-    assert!(!service.log().contains("a task has finished"));
+    assert!(!platform.broker_log().contains("a task has finished"));
 
-    service.start_broker().unwrap();
-    service.follow(&tenant, &poll, |_| {}).unwrap();
-    assert_eq!(service.leased(&name).unwrap(), hosts);
-    assert_eq!(service.reimaged, []);
+    platform.start_broker().unwrap();
+    platform.follow(&tenant, &poll).unwrap();
+    assert_eq!(platform.leased(&name).unwrap(), hosts);
+    assert_eq!(platform.reimaged, []);
     // While the API server was still starting, no worker may have been announced to the routers.
-    let log = service.log();
+    let log = platform.broker_log();
     let first = |step| log.find(step).unwrap();
     assert!(first("install kubelet") < first("wait for its ingress pod"));
-    let bind = Request::bind(BINDING, PLAN);
-    service.complete(&tenant, &bind).unwrap();
-    let binding = tenant.send(&Request::fetch(BINDING)).unwrap();
-    let person = service.holder(SHOP, &binding, &[&name]).unwrap();
+    let person = platform.bind(&tenant, SHOP, "admin").unwrap();
     assert_eq!(ready(&person), ["worker-2", "worker-3"]);
     Shop {
-        service,
+        platform,
         tenant,
         name,
         person,
@@ -80,10 +77,10 @@ fn drift_is_repaired(shop: &mut Shop) {
     const FILE: &str = "/etc/sysctl.d/90-gatehouse.conf";
     let host = shop.host_of("worker-2");
     let drift = format!("rm {FILE} && systemctl stop kube-proxy");
-    let site = &shop.service.site;
+    let site = &shop.platform.site;
     site.host(&host).succeed(&["sh", "-c", &drift]).unwrap();
     let look = format!("test -s {FILE} && systemctl is-active kube-proxy");
-    let repaired = shop.service.until("the repair", |it| {
+    let repaired = shop.platform.until("the repair", |it| {
         Ok(it.site.host(&host).succeed(&["sh", "-c", &look]).ok())
     });
     repaired.unwrap();
@@ -113,7 +110,7 @@ metadata: {name: late}
 spec: {storageClassName: '', volumeName: own, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
 ";
     let Shop {
-        service,
+        platform,
         tenant,
         person,
         ..
@@ -127,7 +124,7 @@ spec: {storageClassName: '', volumeName: own, accessModes: [ReadWriteOnce], reso
     kubectl("apply -f -", POD);
     let scale = Request::scale(SHOP, 1);
     let poll = scale.last_operation(&tenant.send(&scale).unwrap()).unwrap();
-    let cordoned = service.until("the drain", |_| {
+    let cordoned = platform.until("the drain", |_| {
         Ok((ready(person) == ["worker-2"]).then_some(()))
     });
     cordoned.unwrap();
@@ -140,66 +137,62 @@ spec: {storageClassName: '', volumeName: own, accessModes: [ReadWriteOnce], reso
         r#"patch pod slow --type=merge -p {"metadata":{"finalizers":null}}"#,
         "",
     );
-    let refusal = service
-        .follow(tenant, &poll, |_| {})
-        .unwrap_err()
-        .to_string();
+    let refusal = platform.follow(tenant, &poll).unwrap_err().to_string();
     assert!(refusal.contains("default/late"), "{refusal}");
     assert_eq!(ready(person), ["worker-2", "worker-3"]);
-    assert_eq!(service.reimaged, []);
+    assert_eq!(platform.reimaged, []);
     kubectl("delete -f -", VOLUME);
 }
 
 fn scaling_in_resets_and_releases_a_host(shop: &mut Shop) {
     let host = shop.host_of("worker-3");
     let scale = Request::scale(SHOP, 1);
-    shop.service.complete(&shop.tenant, &scale).unwrap();
+    shop.platform.complete(&shop.tenant, &scale).unwrap();
     assert_eq!(nodes(&shop.person), "node/worker-2");
-    assert!(!shop.service.leased(&shop.name).unwrap().contains(&host));
+    assert!(!shop.platform.leased(&shop.name).unwrap().contains(&host));
     let was_reset = true;
-    assert_eq!(shop.service.reimaged, [Reimaged { host, was_reset }]);
+    assert_eq!(shop.platform.reimaged, [Reimaged { host, was_reset }]);
 }
 
 fn a_resize_reaches_the_provider(shop: &mut Shop) {
-    let calls = shop.service.site.home.join("resized");
-    std::fs::write(&calls, "").unwrap();
+    shop.platform.take_resizes().unwrap();
     let resize = Request::resize(SHOP, "small");
-    shop.service.complete(&shop.tenant, &resize).unwrap();
+    shop.platform.complete(&shop.tenant, &resize).unwrap();
     let expected = format!("{} small\n", shop.host_of("worker-2"));
-    assert_eq!(std::fs::read_to_string(&calls).unwrap(), expected);
+    assert_eq!(shop.platform.take_resizes().unwrap(), expected);
     assert_eq!(ready(&shop.person), ["worker-2"]);
 }
 
 /// The only free host is the one that was just reimaged, so the broker must use its new key.
 fn a_dead_worker_is_replaced(shop: &mut Shop) {
     let host = shop.host_of("worker-2");
-    shop.service.power_off(&host).unwrap();
-    let released = shop.service.until("the replacement", |it| {
+    shop.platform.power_off(&host).unwrap();
+    let released = shop.platform.until("the replacement", |it| {
         Ok(it.reimaged.get(1).map(|it| it.host.clone()))
     });
     assert_eq!(released.unwrap(), host);
     assert_eq!(nodes(&shop.person), "node/worker-4");
     assert_eq!(ready(&shop.person), ["worker-4"]);
-    assert_eq!(shop.host_of("worker-4"), shop.service.reimaged[0].host);
+    assert_eq!(shop.host_of("worker-4"), shop.platform.reimaged[0].host);
     let recorded = shop
-        .service
+        .platform
         .until("the release", |it| Ok(it.leased(&shop.name).ok()));
     assert!(!recorded.unwrap().contains(&host));
 }
 
 fn backups_are_taken_periodically(shop: &mut Shop) {
-    let second = shop.service.until("two verified backups", |it| {
-        let log = it.log();
+    let second = shop.platform.until("two verified backups", |it| {
+        let log = it.broker_log();
         let is_backup = |it: &&str| it.contains("backup") && it.contains("succeeded");
         let count = log.lines().filter(is_backup).count();
-        Ok((count >= 2).then(|| it.backups(&shop.name)[1].clone()))
+        Ok(it
+            .backups(&shop.name)?
+            .get(1)
+            .filter(|_| count >= 2)
+            .cloned())
     });
-    // `backup verify` takes only the bundle from this file.
-    let site = &shop.service.site;
-    site.write_cluster(&ClusterPlan::new(1, 0)).unwrap();
-    let file = second.unwrap().display().to_string();
-    let verify = ["backup", "verify", &file, "--identity", "backup.key"];
-    let report = site.provision(&verify, 0).unwrap().stdout;
+    let verify = ["backup", "verify", &second.unwrap()];
+    let report = shop.platform.run_on_cluster(SHOP, &verify).unwrap();
     let verified = format!("verified: {} ", shop.name);
     assert!(report.starts_with(&verified), "{report}");
 }
@@ -208,9 +201,9 @@ fn an_unbind_revokes_the_token(shop: &mut Shop) {
     let request = ["get", "--raw=/api"];
     shop.person.kubectl(&request).unwrap();
     let unbind = Request::delete(BINDING, PLAN);
-    shop.service.complete(&shop.tenant, &unbind).unwrap();
+    shop.platform.complete(&shop.tenant, &unbind).unwrap();
     // The API server caches an accepted token for ten seconds.
-    let rejected = shop.service.until("the token to be rejected", |_| {
+    let rejected = shop.platform.until("the token to be rejected", |_| {
         let output = shop.person.try_kubectl(&request, "")?;
         Ok(output.stderr.contains("must be logged in").then_some(()))
     });
@@ -222,32 +215,35 @@ fn a_delete_during_a_creation_leaves_nothing(shop: &mut Shop) {
     const HOLD: &str = "/run/systemd/system/gatehouse-registrar.service.d/hold.conf";
     let wait =
         format!("[Service]\nExecStartPre=sh -c 'while test -e {HOLD}; do sleep 0.1; done'\n");
-    let service = &mut shop.service;
-    let host = service.reimaged[1].host.clone();
-    let held = service.site.host(&host).write(HOLD, wait.as_bytes(), 0o644);
+    let platform = &mut shop.platform;
+    let host = platform.reimaged[1].host.clone();
+    let held = platform
+        .site
+        .host(&host)
+        .write(HOLD, wait.as_bytes(), 0o644);
     held.unwrap();
-    let tenant = service.tenant("globex");
+    let tenant = platform.tenant("globex");
     let order = Request::order("lab", "single", None);
     let accepted = tenant.send(&order).unwrap();
     let name = accepted.cluster().unwrap();
-    let registered = service.until("the cluster to be in the route registry", |it| {
+    let registered = platform.until("the cluster to be in the route registry", |it| {
         Ok(it.registered(&name)?.contains(&"tokens").then_some(()))
     });
     registered.unwrap();
-    assert_eq!(service.leased(&name).unwrap(), [&*host]);
+    assert_eq!(platform.leased(&name).unwrap(), [&*host]);
 
     let delete = Request::delete("lab", "single");
     let deletion = delete.last_operation(&tenant.send(&delete).unwrap());
-    service.site.host(&host).succeed(&["rm", HOLD]).unwrap();
-    service.follow(&tenant, &deletion.unwrap(), |_| {}).unwrap();
+    platform.site.host(&host).succeed(&["rm", HOLD]).unwrap();
+    platform.follow(&tenant, &deletion.unwrap()).unwrap();
     let creation = order.last_operation(&accepted).unwrap();
     assert_eq!(tenant.send(&creation).unwrap().body["state"], "failed");
-    assert_eq!(service.leased(&name).unwrap(), [""; 0]);
-    assert_eq!(service.registered(&name).unwrap(), [""; 0]);
+    assert_eq!(platform.leased(&name).unwrap(), [""; 0]);
+    assert_eq!(platform.registered(&name).unwrap(), [""; 0]);
     let was_reset = true;
-    assert_eq!(service.reimaged[2..], [Reimaged { host, was_reset }]);
-    assert_eq!(service.leased(&shop.name).unwrap().len(), 2);
-    assert!(service.registered(&shop.name).unwrap().contains(&"routes"));
+    assert_eq!(platform.reimaged[2..], [Reimaged { host, was_reset }]);
+    assert_eq!(platform.leased(&shop.name).unwrap().len(), 2);
+    assert!(platform.registered(&shop.name).unwrap().contains(&"routes"));
 }
 
 fn nodes(person: &Person) -> String {
@@ -267,7 +263,7 @@ impl Shop {
     fn host_of(&self, node: &str) -> String {
         let shown = self.person.kubectl(&["get", "node", node, "--output=wide"]);
         let shown = shown.unwrap();
-        let mut hosts = self.service.site.hosts.iter().map(|it| it.host());
+        let mut hosts = self.platform.site.hosts.iter().map(|it| it.host());
         let host = hosts.find(|it| shown.contains(&format!(" {} ", it.v4)));
         host.unwrap().name.clone()
     }

@@ -2,14 +2,12 @@
 
 #![expect(clippy::print_stdout, reason = "it reports its figures")]
 
-use std::fs;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
-use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings, Tenant};
+use harness::cluster::provisioned::platform::{Platform, Request, Tenant};
 use harness::cluster::wait;
 use serde_json::{Value, json};
 
@@ -47,9 +45,8 @@ webhooks:
 ";
 
 struct Shop {
-    service: OnDemand,
+    platform: Platform,
     tenant: Tenant,
-    name: String,
     began: Instant,
 }
 
@@ -58,7 +55,7 @@ fn an_ordered_cluster_keeps_its_data_through_a_dead_master_a_restore_and_a_dead_
     let bundle = Bundle::current().unwrap();
     let mut shop = Shop::order(&bundle);
     let (admin, former) = (shop.bind("admin"), shop.bind("former"));
-    shop.service
+    shop.platform
         .site
         .load_shop(&[&shop.host_of(WORKER)])
         .unwrap();
@@ -67,7 +64,7 @@ fn an_ordered_cluster_keeps_its_data_through_a_dead_master_a_restore_and_a_dead_
     }
     in_database(&admin, "echo orders >/data/table && sync /data/table");
     shop.until("a healthy cluster", is_whole);
-    shop.run("backup create --output chosen.backup", 0);
+    shop.run("backup create --output /var/tmp/chosen.backup", 0);
 
     a_dead_master_is_replaced(&mut shop);
     assert_eq!(in_database(&admin, "cat /data/table"), "orders");
@@ -76,11 +73,12 @@ fn an_ordered_cluster_keeps_its_data_through_a_dead_master_a_restore_and_a_dead_
     checks.run(|| a_restore_revives_no_binding(&mut shop, &admin, &former));
     checks.run(|| a_dead_worker_with_a_claim_is_held(&mut shop));
     assert_eq!(in_database(&admin, "cat /data/table"), "orders");
+    shop.run("verify", 0);
 }
 
 fn a_dead_master_is_replaced(shop: &mut Shop) {
     let host = shop.host_of("master-1");
-    shop.service.power_off(&host).unwrap();
+    shop.platform.power_off(&host).unwrap();
     shop.until("a new master", |it| {
         is_whole(it) && node(it, "master-1").is_none()
     });
@@ -117,8 +115,8 @@ fn a_restore_revives_no_binding(shop: &mut Shop, admin: &Person, former: &Person
     admin.kubectl(&["create", "configmap", "later"]).unwrap();
     former.kubectl(&["get", "configmap", "later"]).unwrap();
     let unbind = Request::delete(&binding("former"), PLAN);
-    shop.service.complete(&shop.tenant, &unbind).unwrap();
-    shop.run("restore chosen.backup --yes", 0);
+    shop.platform.complete(&shop.tenant, &unbind).unwrap();
+    shop.run("restore /var/tmp/chosen.backup --yes", 0);
     let restored = wait::until_ok("the API", || admin.kubectl(&["get", "configmaps"]));
     assert!(!restored.unwrap().contains("later"));
     let rejected = former
@@ -131,20 +129,20 @@ fn a_restore_revives_no_binding(shop: &mut Shop, admin: &Person, former: &Person
 
 fn a_dead_worker_with_a_claim_is_held(shop: &mut Shop) {
     let host = shop.host_of(WORKER);
-    shop.service.power_off(&host).unwrap();
+    shop.platform.power_off(&host).unwrap();
     shop.until("the worker to be held", |it| {
         it.to_string()
             .contains("held for the volumes of default/data-db-0")
     });
     // The cluster can change meanwhile.
-    shop.service
+    shop.platform
         .complete(&shop.tenant, &Request::scale(SHOP, 3))
         .unwrap();
-    shop.service
+    shop.platform
         .complete(&shop.tenant, &Request::scale(SHOP, 2))
         .unwrap();
     assert_eq!(shop.host_of(WORKER), host);
-    shop.service.power_on(&host).unwrap();
+    shop.platform.power_on(&host).unwrap();
     shop.until("the worker's return", is_whole);
     assert!(!shop.released().contains(&host));
 }
@@ -171,83 +169,60 @@ fn node<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
         .find(|it| it["name"] == name)
 }
 
-fn status(service: &OnDemand) -> Value {
-    let line = ["fleet", "--config", "broker.yaml", "status", SHOP, "--json"];
-    let output = service.site.provisioner(&line).unwrap().run().unwrap();
-    serde_json::from_str(&output.stdout).unwrap()
-}
-
 impl Shop {
     /// Three masters and two workers, with one host to spare.
     fn order(bundle: &Bundle) -> Self {
         let began = Instant::now();
-        let settings = Settings {
-            // With a backup of its volume, a dead worker would be replaced.
-            backups: "every: 0",
-            maintenance: "check_every: 20s, replace_after: 20s",
-        };
-        let hosts = ["m1", "m2", "m3", "w1", "w2", "w3"];
-        let mut service = OnDemand::start("master", &hosts, bundle.folder(), settings).unwrap();
-        service.kill_broker();
-        let plans = fs::read_to_string(service.site.home.join("plans.yaml")).unwrap();
-        let plans = plans
-            .replace("masters: 1, workers: 1", "masters: 3, workers: 2")
-            .replace(
-                "\ncluster:\n",
-                "\ncluster:\n  volumes: {count: 1, size: 1Gi}\n",
-            );
-        service.site.write("plans.yaml", &plans).unwrap();
-        service.start_broker().unwrap();
-        let tenant = service.tenant("acme");
-        let accepted = service.complete(&tenant, &Request::order(SHOP, PLAN, None));
-        let name = accepted.unwrap().cluster().unwrap();
+        let hosts = ["h1", "h2", "h3", "h4", "h5", "h6"];
+        let mut platform = Platform::boot("master", &hosts, bundle.folder()).unwrap();
+        // With a backup of its volume, a dead worker would be replaced.
+        *platform.field("broker.backups.every") = json!(0);
+        *platform.field("broker.maintenance") =
+            json!({"check_every": "20s", "replace_after": "20s"});
+        *platform.field("catalog.cluster.volumes") = json!({"count": 1, "size": "1Gi"});
+        let plan = &mut platform.field("catalog.plans")[1];
+        plan["masters"] = json!(3);
+        plan["workers"] = json!(2);
+        platform.install().unwrap();
+        let tenant = platform.tenant("acme");
+        let order = Request::order(SHOP, PLAN, None);
+        platform.complete(&tenant, &order).unwrap();
         Self {
-            service,
+            platform,
             tenant,
-            name,
             began,
         }
     }
 
-    fn bind(&mut self, id: &str) -> Person {
-        self.service
-            .complete(&self.tenant, &Request::bind(&binding(id), PLAN))
-            .unwrap();
-        let fetched = self.tenant.send(&Request::fetch(&binding(id))).unwrap();
-        self.service.holder(id, &fetched, &[&self.name]).unwrap()
+    fn bind(&self, id: &str) -> Person {
+        self.platform.bind(&self.tenant, SHOP, id).unwrap()
     }
 
     /// Runs a command through `fleet run`, expects this exit code, and returns its output.
     fn run(&self, command: &str, code: i32) -> String {
-        let line = format!("fleet --config broker.yaml run {SHOP} {command}");
-        self.service
-            .site
-            .provision(&Vec::from_iter(line.split(' ')), code)
-            .unwrap()
-            .stdout
+        let line = format!("run {SHOP} {command}");
+        let arguments = Vec::from_iter(line.split(' '));
+        let output = self.platform.try_fleet(&arguments).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        output.stdout
     }
 
     /// Waits for a condition on the output of `fleet status`.
     fn until(&mut self, what: &str, holds: impl Fn(&Value) -> bool) {
-        let reached = self.service.until(what, |it| {
-            // Five hosts need the CPU more.
-            thread::sleep(Duration::from_secs(1));
-            Ok(holds(&status(it)).then_some(()))
-        });
-        assert!(reached.is_ok(), "{reached:?}: {:#}", status(&self.service));
+        self.platform.wait_for_cluster(SHOP, holds).expect(what);
         println!("{what}: after {} s", self.began.elapsed().as_secs());
     }
 
     /// The pool's name for a node's host.
     fn host_of(&self, name: &str) -> String {
-        node(&status(&self.service), name).unwrap()["id"]
+        node(&self.platform.cluster_status(SHOP).unwrap(), name).unwrap()["id"]
             .as_str()
             .unwrap()
             .to_owned()
     }
 
     fn released(&self) -> Vec<String> {
-        self.service
+        self.platform
             .reimaged
             .iter()
             .map(|it| it.host.clone())

@@ -1,13 +1,11 @@
 //! An ordered cluster's database survives a broken runtime, a dead worker, and delete with undelete. Its backups are in S3. Needs root.
 
-use std::fs;
 use std::thread;
 use std::time::Duration;
 
 use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::Person;
 use harness::cluster::provisioned::database::Database;
-use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
+use harness::cluster::provisioned::platform::{Platform, Request};
 use serde_json::{Value, json};
 
 const PLAN: &str = "clustered";
@@ -18,48 +16,42 @@ const DAMAGE_CONTAINERD: &str = "systemctl stop containerd
 #[test]
 fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
     let bundle = Bundle::current().unwrap();
-    let settings = Settings {
-        backups: "every: 1d, undelete_within: 1h",
-        maintenance: "check_every: 10s, replace_after: 10s",
-    };
-    let mut service =
-        OnDemand::start("data", &["h1", "h2", "h3"], bundle.folder(), settings).unwrap();
-    let (_server, s3) = service.site.start_bucket().unwrap();
-    edit(
-        &mut service,
-        "plans.yaml",
-        "\ncluster:\n",
-        &format!("\ncluster:\n  volume_backups: {{s3: {s3}}}\n"),
-    );
-    let tenant = service.tenant("acme");
-    let name = &service
+    let mut platform = Platform::boot("data", &["h1", "h2", "h3"], bundle.folder()).unwrap();
+    let (_server, s3) = platform.site.start_bucket().unwrap();
+    *platform.field("catalog.cluster.volume_backups.s3") = s3;
+    *platform.field("broker.backups") = json!({"every": "1d", "undelete_within": "1h"});
+    *platform.field("broker.maintenance") = json!({"check_every": "10s", "replace_after": "10s"});
+    platform.install().unwrap();
+    let tenant = platform.tenant("acme");
+    let name = &platform
         .complete(&tenant, &Request::order("shop", PLAN, None))
         .unwrap()
         .cluster()
         .unwrap();
-    let first = settle_on(&mut service, name, "worker-2");
-    let mut database = Database::install(bind(&mut service, "shop", name)).unwrap();
+    let first = settle_on(&mut platform, name, "worker-2");
+    let mut database = Database::install(platform.bind(&tenant, "shop", "admin").unwrap()).unwrap();
 
-    until(&mut service, name, |it| {
-        it.to_string().contains("default/data-db-0")
-    });
+    let knows_claim = |status: &Value| status.to_string().contains("default/data-db-0");
+    platform.wait_for_cluster(name, knows_claim).unwrap();
     // No backup has these rows. The worker is NotReady for good, but its volume can be read.
     database.writing(|| thread::sleep(Duration::from_secs(2)));
-    let broken = service.site.host(&first);
+    let broken = platform.site.host(&first);
     broken.succeed(&["sh", "-ec", DAMAGE_CONTAINERD]).unwrap();
-    let host = settle_on(&mut service, name, "worker-3");
+    let host = settle_on(&mut platform, name, "worker-3");
     database.check("a broken runtime").unwrap();
 
-    a_tenant_undoes_a_mistake(&mut service, &mut database);
-    assert!(service.site.bytes_in_bucket().unwrap() > 0);
+    a_tenant_undoes_a_mistake(&mut platform, &mut database);
+    assert!(platform.site.bytes_in_bucket().unwrap() > 0);
 
     // The backup has every row, but the tenant allows no rollback.
-    update(&mut service, &json!({"back_up_volumes": true}));
-    update(&mut service, &json!({"max_data_loss": "0"}));
-    service.power_off(&host).unwrap();
-    let status = until(&mut service, name, |it| {
-        it["nodes"][2]["address"].is_string() && it["activity"].is_null()
-    });
+    update(&mut platform, &json!({"back_up_volumes": true}));
+    update(&mut platform, &json!({"max_data_loss": "0"}));
+    platform.power_off(&host).unwrap();
+    let status = platform
+        .wait_for_cluster(name, |it| {
+            it["nodes"][2]["address"].is_string() && it["activity"].is_null()
+        })
+        .unwrap();
     assert!(
         status["notices"]
             .to_string()
@@ -67,8 +59,8 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
             && status["nodes"][1]["name"] == "worker-3",
         "{status:#}"
     );
-    update(&mut service, &json!({"max_data_loss": "1h"}));
-    settle_on(&mut service, name, "worker-4");
+    update(&mut platform, &json!({"max_data_loss": "1h"}));
+    settle_on(&mut platform, name, "worker-4");
     database.check("a dead worker").unwrap();
     let instance = tenant
         .send(&Request::fetch("shop"))
@@ -81,9 +73,9 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
         "{instance}"
     );
 
-    a_failed_delete_leaves_the_database_running(&mut service, &database);
+    a_failed_delete_leaves_the_database_running(&mut platform, &database);
     database.writing(|| {
-        service
+        platform
             .complete(&tenant, &Request::delete("shop", PLAN))
             .unwrap()
     });
@@ -91,44 +83,43 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
     let poll = undelete
         .last_operation(&tenant.send(&undelete).unwrap())
         .unwrap();
-    let has_image = |it: &OnDemand| {
+    let has_image = |it: &Platform| {
         it.site.hosts.iter().any(|it| {
             it.succeed(&["ls", "/var/lib/gatehouse-storage/images"])
                 .is_ok()
         })
     };
-    service
+    platform
         .until("the volume's restore", |it| Ok(has_image(it).then_some(())))
         .unwrap();
-    service.kill_broker();
-    service.start_broker().unwrap();
-    service.follow(&tenant, &poll, |_| {}).unwrap();
-    settle_on(&mut service, name, "worker-6");
-    database.person = bind(&mut service, "again", name);
+    platform.kill_broker().unwrap();
+    platform.start_broker().unwrap();
+    platform.follow(&tenant, &poll).unwrap();
+    settle_on(&mut platform, name, "worker-6");
+    database.person = platform.bind(&tenant, "again", "second").unwrap();
     database
         .check("delete, and an undelete that was killed")
         .unwrap();
+    platform.run_on_cluster(name, &["verify"]).unwrap();
 
-    edit(
-        &mut service,
-        "broker.yaml",
-        "undelete_within: 1h",
-        "undelete_within: 0s",
-    );
-    service
+    platform
+        .set("broker.backups.undelete_within", "0s")
+        .unwrap();
+    platform.wait_for_broker().unwrap();
+    platform
         .complete(&tenant, &Request::delete("again", PLAN))
         .unwrap();
-    service
+    platform
         .until("the purge", |it| {
-            Ok(it.backups(name).is_empty().then_some(()))
+            Ok(it.backups(name)?.is_empty().then_some(()))
         })
         .unwrap();
-    assert_eq!(service.site.bytes_in_bucket().unwrap(), 0);
+    assert_eq!(platform.site.bytes_in_bucket().unwrap(), 0);
 }
 
-fn a_tenant_undoes_a_mistake(service: &mut OnDemand, database: &mut Database) {
-    let tenant = service.tenant("acme");
-    update(service, &json!({"back_up_volumes": true}));
+fn a_tenant_undoes_a_mistake(platform: &mut Platform, database: &mut Database) {
+    let tenant = platform.tenant("acme");
+    update(platform, &json!({"back_up_volumes": true}));
     let listed = tenant
         .send(&Request::fetch("shop/restore_points"))
         .unwrap()
@@ -139,10 +130,10 @@ fn a_tenant_undoes_a_mistake(service: &mut OnDemand, database: &mut Database) {
         .person
         .in_pod("db-0", "psql -c 'drop table orders'")
         .unwrap();
-    update(service, &json!({"back_up_volumes": true}));
+    update(platform, &json!({"back_up_volumes": true}));
     let claims = json!([{"claim": point["claim"], "as": "copy"}, {"claim": point["claim"]}]);
     update(
-        service,
+        platform,
         &json!({"restore_volumes": claims, "backup": point["time"]}),
     );
     database.check("a dropped table").unwrap();
@@ -159,7 +150,7 @@ fn a_tenant_undoes_a_mistake(service: &mut OnDemand, database: &mut Database) {
         "shop",
         &json!({"restore_volumes": [{"claim": "default/other"}]}),
     );
-    let error = service
+    let error = platform
         .complete(&tenant, &unknown)
         .map(drop)
         .unwrap_err()
@@ -168,100 +159,55 @@ fn a_tenant_undoes_a_mistake(service: &mut OnDemand, database: &mut Database) {
         error.contains("no restore point of default/other"),
         "{error}"
     );
-    let foreign = service
+    let foreign = platform
         .tenant("globex")
         .send(&Request::fetch("shop/restore_points"))
         .unwrap();
     assert_eq!(foreign.status, 404);
 }
 
-fn a_failed_delete_leaves_the_database_running(service: &mut OnDemand, database: &Database) {
-    let (old, new) = (
-        "backups: {",
-        "operations: {attempts: 1}\nbackups: {total_quota: 1MiB, ",
-    );
+fn a_failed_delete_leaves_the_database_running(platform: &mut Platform, database: &Database) {
     let started = || {
         database
             .person
             .in_pod("db-0", "psql -Atc 'select pg_postmaster_start_time()'")
             .unwrap()
     };
-    let (before, tenant) = (started(), service.tenant("acme"));
-    edit(service, "broker.yaml", old, new);
+    let (before, tenant) = (started(), platform.tenant("acme"));
+    let settings = platform.field("broker").clone();
+    *platform.field("broker.operations.attempts") = json!(1);
+    platform.set("broker.backups.total_quota", "1MiB").unwrap();
+    platform.wait_for_broker().unwrap();
     assert!(
-        service
+        platform
             .complete(&tenant, &Request::delete("shop", PLAN))
             .is_err()
     );
     assert_eq!(started(), before);
-    edit(service, "broker.yaml", new, old);
+    platform.set("broker", settings).unwrap();
+    platform.wait_for_broker().unwrap();
 }
 
-fn update(service: &mut OnDemand, parameters: &Value) {
-    service
+fn update(platform: &mut Platform, parameters: &Value) {
+    platform
         .complete(
-            &service.tenant("acme"),
+            &platform.tenant("acme"),
             &Request::update("shop", parameters),
         )
         .unwrap();
 }
 
-pub(crate) fn edit(service: &mut OnDemand, file: &str, old: &str, new: &str) {
-    service.kill_broker();
-    let text = fs::read_to_string(service.site.home.join(file)).unwrap();
-    service.site.write(file, &text.replace(old, new)).unwrap();
-    service.start_broker().unwrap();
-}
-
-pub(crate) fn bind(service: &mut OnDemand, instance: &str, cluster: &str) -> Person {
-    let (tenant, binding) = (
-        service.tenant("acme"),
-        format!("{instance}/service_bindings/admin"),
-    );
-    service
-        .complete(&tenant, &Request::bind(&binding, PLAN))
-        .unwrap();
-    service
-        .holder(
-            instance,
-            &tenant.send(&Request::fetch(&binding)).unwrap(),
-            &[cluster],
-        )
-        .unwrap()
-}
-
 /// Waits until the cluster is healthy with only this worker, gives it the image, and returns its host.
-fn settle_on(service: &mut OnDemand, cluster: &str, worker: &str) -> String {
-    let status = until(service, cluster, |it| {
-        it["health"] == "healthy"
-            && it["activity"].is_null()
-            && it["hosts"] == 2
-            && it["nodes"][1]["name"] == worker
-    });
+fn settle_on(platform: &mut Platform, cluster: &str, worker: &str) -> String {
+    let status = platform
+        .wait_for_cluster(cluster, |it| {
+            it["health"] == "healthy"
+                && it["activity"].is_null()
+                && it["hosts"] == 2
+                && it["nodes"][1]["name"] == worker
+        })
+        .unwrap();
     let host = status["nodes"][1]["id"].as_str().unwrap();
-    service.site.load_postgres(&[host]).unwrap();
+    platform.site.load_postgres(&[host]).unwrap();
     host.to_owned()
-}
-
-/// Waits for a condition on the output of `fleet status`.
-fn until(service: &mut OnDemand, cluster: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    let mut status = Value::Null;
-    let reached = service.until("the cluster", |it| {
-        thread::sleep(Duration::from_secs(1));
-        let output = it
-            .site
-            .provisioner(&[
-                "fleet",
-                "--config",
-                "broker.yaml",
-                "status",
-                cluster,
-                "--json",
-            ])?
-            .run()?;
-        status = serde_json::from_str(&output.stdout)?;
-        Ok(holds(&status).then_some(()))
-    });
-    assert!(reached.is_ok(), "{reached:?}: {status:#}");
-    status
 }

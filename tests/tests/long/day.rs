@@ -22,7 +22,7 @@ use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
 use harness::cluster::provisioned::database::Database;
-use harness::cluster::provisioned::on_demand::platform::Platform;
+use harness::cluster::provisioned::platform::Platform;
 use harness::hosts::line::{Line, Shape};
 use harness::hosts::namespace::Host;
 use serde_json::{Value, json};
@@ -88,7 +88,7 @@ impl Day {
         clients: &[Client],
         operations: &[(&'static str, Operation)],
     ) {
-        let since = self.on_edge("date --utc +%FT%T.%6NZ").unwrap();
+        let since = self.platform.on_edge("date --utc +%FT%T.%6NZ").unwrap();
         let visitors = Visitors::start(self, clients).unwrap();
         visitors.wait_for_progress().unwrap();
         for (name, operation) in operations {
@@ -102,7 +102,7 @@ impl Day {
             "journalctl --unit gatehouse-router --output cat | grep -iw warn | head -n 40";
         eprintln!(
             "The router's warnings:\n{}",
-            self.on_edge(warnings).unwrap()
+            self.platform.on_edge(warnings).unwrap()
         );
         checks.run(|| score::nothing_failed(&scores));
         if let Some(hosts) = self.audited_hosts {
@@ -135,7 +135,9 @@ impl Day {
 
     /// The requests that began after a time in the log's format. An earlier one may still be on its way to the journal.
     fn access_log(&self, hosts: &str, since: &str) -> Result<Vec<Value>> {
-        let journal = self.on_edge("journalctl --unit gatehouse-router --output cat")?;
+        let journal = self
+            .platform
+            .on_edge("journalctl --unit gatehouse-router --output cat")?;
         let lines = journal.lines().flat_map(serde_json::from_str::<Value>);
         let is_audited =
             |line: &Value| line["host"].as_str().unwrap_or_default().starts_with(hosts);
@@ -144,9 +146,5 @@ impl Day {
             .filter(|it| it["time"].as_str() > Some(since))
             .filter(is_audited)
             .collect())
-    }
-
-    fn on_edge(&self, script: &str) -> Result<String> {
-        self.platform.front().succeed(&["sh", "-ec", script])
     }
 }

@@ -6,7 +6,7 @@ use harness::ca::{Ca, KeyKind};
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::database::Database;
-use harness::cluster::provisioned::on_demand::platform::{CLUSTERED, Platform, SINGLE};
+use harness::cluster::provisioned::platform::{CLUSTERED, Platform, SINGLE};
 use harness::cluster::provisioned::{Person, ZONE};
 use harness::cluster::wait;
 use harness::hosts::namespace::Host;

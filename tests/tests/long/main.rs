@@ -8,6 +8,7 @@ mod boots;
 mod broker;
 mod broker_kills;
 mod broker_master;
+mod broker_upgrade;
 mod broker_volumes;
 mod bundle_official;
 mod certificates;

@@ -6,16 +6,13 @@ use harness::checks::Checks;
 use harness::cluster::bundle::{self, Bundle};
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
-use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
 use harness::cluster::provisioned::{ClusterPlan, Site, shop};
 use harness::cluster::wait;
-use serde_json::json;
 
-use crate::broker_volumes::{bind, edit};
 use crate::provision;
 
 /// It reports its version and manages running containers, and creates none.
-const BROKEN_RUNC: &[u8] =
+pub(crate) const BROKEN_RUNC: &[u8] =
     b"#!/bin/sh\ncase \" $* \" in *\" create \"*) exit 1 ;; esac\nexec /root/runc \"$@\"\n";
 /// It only reports its version.
 const DEAD_RUNC: &[u8] = b"#!/bin/sh\n[ \"$1\" = --version ] && exec /root/runc --version\n";
@@ -105,74 +102,7 @@ fn a_broken_runtime_stops_at_one_worker_and_a_fix_runs() {
     );
 }
 
-#[test]
-fn a_broken_runtime_stops_a_fleet_upgrade_at_one_worker() {
-    const HOSTS: [&str; 6] = ["h1", "h2", "h3", "h4", "h5", "h6"];
-    let bundle = Bundle::current().unwrap();
-    let settings = Settings {
-        backups: "every: 0",
-        maintenance: "check_every: 20s",
-    };
-    let mut service = OnDemand::start("fleet", &HOSTS, bundle.folder(), settings).unwrap();
-    let tenant = service.tenant("acme");
-    let names = ["a", "b"].map(|instance| {
-        let order = Request::order(instance, "clustered", Some(json!({"workers": 2})));
-        service
-            .complete(&tenant, &order)
-            .unwrap()
-            .cluster()
-            .unwrap()
-    });
-    let is_worker = |host: &&str| {
-        service
-            .site
-            .host(host)
-            .succeed(&["cp", "/opt/gatehouse/bin/runc", "/root"])
-            .is_ok()
-    };
-    let workers = Vec::from_iter(HOSTS.into_iter().filter(is_worker));
-    service.site.load_shop(&workers).unwrap();
-    let people = [("a", &names[0]), ("b", &names[1])].map(|(instance, name)| {
-        let person = bind(&mut service, instance, name);
-        person.deploy_shop(name).unwrap();
-        person
-    });
-
-    let broken = service.site.home.join("broken");
-    bundle::derive(bundle.folder(), &broken, &[("runc", BROKEN_RUNC)]).unwrap();
-    let release = json!({"version": "9.0.0", "kubernetes": service.site.version("kubelet").unwrap(), "bundle": broken});
-    edit(
-        &mut service,
-        "plans.yaml",
-        "\ncluster:\n",
-        &format!("\n  - {release}\ncluster:\n"),
-    );
-    let upgrade = || {
-        let output = provision(
-            &service.site,
-            "fleet --config broker.yaml upgrade --parallel 2 --wait",
-            1,
-        );
-        assert!(output.contains("container"), "{output}");
-    };
-    let second = || {
-        drop(
-            people[1]
-                .meanwhile("fleet-runtime-b", &shop(&names[1]), upgrade)
-                .unwrap(),
-        )
-    };
-    people[0]
-        .meanwhile("fleet-runtime-a", &shop(&names[0]), second)
-        .unwrap();
-    let count = workers
-        .iter()
-        .filter(|it| is_broken(&service.site, it))
-        .count();
-    assert_eq!((count, workers.len()), (1, 4));
-}
-
-fn is_broken(site: &Site, worker: &str) -> bool {
+pub(crate) fn is_broken(site: &Site, worker: &str) -> bool {
     site.host(worker)
         .succeed(&["head", "-c2", "/opt/gatehouse/bin/runc"])
         .unwrap()

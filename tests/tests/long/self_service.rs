@@ -1,20 +1,13 @@
 //! What a tenant sets through the broker: its own domain, OIDC login, a Pod Security level and allow lists. Needs root.
 
-use std::fs;
-use std::net::SocketAddr;
-
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
 use harness::cluster::provisioned::objects::{ingress, web};
-use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
+use harness::cluster::provisioned::platform::{Platform, Request};
 use harness::cluster::wait;
 use harness::servers::glewlwyd::{CLIENT, EMAIL, Glewlwyd};
-use harness::servers::pebble::Pebble;
-use harness::tool::Tool;
 use serde_json::{Value, json};
-
-use crate::broker_volumes::edit;
 
 const PLAN: &str = "single";
 pub(crate) const DOMAIN: &str = "www.shop.example";
@@ -22,101 +15,52 @@ pub(crate) const DOMAIN: &str = "www.shop.example";
 #[test]
 fn a_tenant_adds_a_domain_and_a_login_without_the_operator() {
     let bundle = Bundle::current().unwrap();
-    let settings = Settings {
-        backups: "every: 0",
-        maintenance: "check_every: 10s",
-    };
-    let mut service = OnDemand::start("self", &["h1", "h2"], bundle.folder(), settings).unwrap();
-    let login_host = service.site.fleet.network.host("login").unwrap();
-    let provider = Glewlwyd::start(&login_host, &service.site.fleet.ca).unwrap();
+    let mut platform = Platform::boot("self", &["h1", "h2"], bundle.folder()).unwrap();
+    let login_host = platform.site.fleet.network.host("login").unwrap();
+    let provider = Glewlwyd::start(&login_host, &platform.site.fleet.ca).unwrap();
     let token = provider.log_in().unwrap();
-    let pebble = start_ca(&mut service);
-    edit(
-        &mut service,
-        "plans.yaml",
-        "dns: {",
-        &format!(
-            "firewall: {{pods: {{allow: [{}]}}}}\n  dns: {{",
-            login_host.v4
-        ),
-    );
+    *platform.field("broker.backups.every") = json!(0);
+    *platform.field("broker.maintenance.check_every") = json!("10s");
+    *platform.field("catalog.cluster.firewall.pods.allow") = json!([login_host.v4]);
+    platform.install().unwrap();
 
-    let (acme, binding) = (service.tenant("acme"), "acme/service_bindings/admin");
-    let name = service
-        .complete(&acme, &Request::order("acme", PLAN, None))
-        .unwrap()
-        .cluster()
+    let (name, person) = platform
+        .order("acme", PLAN, &platform.site.stranger)
         .unwrap();
-    service
-        .complete(&acme, &Request::bind(binding, PLAN))
-        .unwrap();
-    let person = service
-        .holder(
-            "acme",
-            &acme.send(&Request::fetch(binding)).unwrap(),
-            &[&name],
-        )
-        .unwrap();
-    service
+    platform
         .site
-        .load_shop(&[&service.leased(&name).unwrap()[0]])
+        .load_shop(&[&platform.leased(&name).unwrap()[0]])
         .unwrap();
     for object in [web("shop", 1), ingress(DOMAIN, "shop")] {
         person.kubectl_with(&["apply", "-f", "-"], &object).unwrap();
     }
     let mut checks = Checks::default();
-    checks.run(|| login(&mut service, &person, &provider, &token));
-    checks.run(|| domain(&mut service, &person, &pebble));
-}
-
-/// Gives the router a CA, and the clusters that CA's name server.
-pub(crate) fn start_ca(service: &mut OnDemand) -> Pebble {
-    let router = &mut service.site.fleet.routers[0];
-    let dns = SocketAddr::new(router.host.v4, 8053);
-    let pebble = Pebble::start_on(&router.host, &json!({"httpPort": 80, "tlsPort": 443})).unwrap();
-    router.crash();
-    fs::write(
-        router.configuration(),
-        fs::read_to_string(router.configuration()).unwrap() + &pebble.section(""),
-    )
-    .unwrap();
-    router.start().unwrap();
-    edit(
-        service,
-        "plans.yaml",
-        "dns: {",
-        &format!("dns: {{public_resolvers: ['{dns}'], "),
-    );
-    pebble
+    checks.run(|| login(&mut platform, &person, &provider, &token));
+    checks.run(|| domain(&mut platform, &person));
+    platform.run_on_cluster("globex", &["verify"]).unwrap();
 }
 
 /// Creates the TXT record that a notice asks for.
-pub(crate) fn create_record(service: &OnDemand, pebble: &Pebble, notice: &str) {
+pub(crate) fn create_record(platform: &Platform, notice: &str) {
     let value = notice
         .split(' ')
         .find(|it| it.starts_with("gatehouse-cluster="))
         .unwrap();
-    let record = json!({"host": format!("_gatehouse.{DOMAIN}."), "value": value}).to_string();
-    Tool::new("curl")
-        .args(["-fsS", "--data", &record, &pebble.dns_url("/set-txt")])
-        .namespace(Some(&service.site.fleet.routers[0].host.namespace))
-        .succeed()
-        .unwrap();
+    let name = format!("_gatehouse.{DOMAIN}.");
+    platform.acme.add_txt_record(&name, value).unwrap();
 }
 
-fn login(service: &mut OnDemand, admin: &Person, provider: &Glewlwyd, token: &str) {
-    let (router, ca) = (
-        service.site.fleet.routers[0].api(),
-        service.site.fleet.ca.pem().to_owned(),
-    );
+fn login(platform: &mut Platform, admin: &Person, provider: &Glewlwyd, token: &str) {
+    let private_issuer = platform.registry_url();
+    let ca = platform.site.fleet.ca.pem().to_owned();
     update(
-        service,
-        &json!({"oidc": {"issuer": format!("https://{router}"), "client_id": CLIENT}}),
+        platform,
+        &json!({"oidc": {"issuer": private_issuer, "client_id": CLIENT}}),
     );
-    notice(service, "acme", "has no public IPv4 address");
+    notice(platform, "acme", "has no public IPv4 address");
 
     update(
-        service,
+        platform,
         &json!({"pod_security": "baseline", "oidc": {"issuer": provider.issuer(), "client_id": CLIENT, "username_claim": "email", "ca": ca}}),
     );
     let user = |line: &str| {
@@ -159,51 +103,43 @@ fn login(service: &mut OnDemand, admin: &Person, provider: &Glewlwyd, token: &st
         "acme/service_bindings/edit",
         json!({"plan_id": PLAN, "parameters": {"role": "edit"}}),
     );
-    service
+    platform
         .tenant("acme")
         .send(&everywhere)
         .unwrap()
         .with_status(400)
         .unwrap();
 
-    update(service, &json!({"oidc": {}}));
+    update(platform, &json!({"oidc": {}}));
     wait::until_true("the login to end", || {
         user("get pods").is_err_and(|it| it.to_string().contains("logged in"))
     })
     .unwrap();
 }
 
-fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
-    let resolve = format!("{DOMAIN}:443:{}", service.site.fleet.routers[0].host.v4);
-    let page = || {
-        visitor.curl(&[
-            "--cacert",
-            &pebble.file("root.pem").to_string_lossy(),
-            "--resolve",
-            &resolve,
-            &format!("https://{DOMAIN}/"),
-        ])
-    };
-    update(service, &json!({"domains": [DOMAIN]}));
-    let instructions = service
+fn domain(platform: &mut Platform, visitor: &Person) {
+    let resolve = format!("{DOMAIN}:443:{}", platform.router_address());
+    let page = || visitor.curl(&["--resolve", &resolve, &format!("https://{DOMAIN}/")]);
+    update(platform, &json!({"domains": [DOMAIN]}));
+    let instructions = platform
         .tenant("acme")
         .send(&Request::fetch("acme/last_operation"))
         .unwrap()
         .body
         .to_string();
     assert!(!page().unwrap().starts_with("shop-"));
-    create_record(service, pebble, &instructions);
+    create_record(platform, &instructions);
     wait::until_true("the page", || page().unwrap().starts_with("shop-")).unwrap();
 
-    let (acme, globex) = (service.tenant("acme"), service.tenant("globex"));
-    service
+    let (acme, globex) = (platform.tenant("acme"), platform.tenant("globex"));
+    platform
         .complete(
             &globex,
             &Request::order("globex", PLAN, Some(json!({"domains": [DOMAIN]}))),
         )
         .unwrap();
     let instructions = notice(
-        service,
+        platform,
         "globex",
         "the current record is for another cluster",
     );
@@ -213,17 +149,17 @@ fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
         Value::Null
     );
 
-    update(service, &json!({"apps_allow": ["203.0.113.0/24"]}));
+    update(platform, &json!({"apps_allow": ["203.0.113.0/24"]}));
     wait::until_true("the allow list", || page().unwrap().ends_with(" 403")).unwrap();
 
     // The records that the first tenant leaves behind give the second one nothing.
-    let is_leased = |it: &OnDemand| !it.registered(DOMAIN).unwrap().is_empty();
-    update(service, &json!({"domains": []}));
-    assert!(!is_leased(service));
-    service
+    let is_leased = |it: &Platform| !it.registered(DOMAIN).unwrap().is_empty();
+    update(platform, &json!({"domains": []}));
+    assert!(!is_leased(platform));
+    platform
         .complete(&acme, &Request::delete("acme", PLAN))
         .unwrap();
-    service
+    platform
         .complete(
             &globex,
             &Request::change(
@@ -233,9 +169,9 @@ fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
             ),
         )
         .unwrap();
-    assert!(!is_leased(service));
-    create_record(service, pebble, &instructions);
-    service
+    assert!(!is_leased(platform));
+    create_record(platform, &instructions);
+    platform
         .until(
             "the new owner's lease",
             |it| Ok(is_leased(it).then_some(())),
@@ -243,20 +179,20 @@ fn domain(service: &mut OnDemand, visitor: &Person, pebble: &Pebble) {
         .unwrap();
 }
 
-fn update(service: &mut OnDemand, parameters: &Value) {
-    service
+fn update(platform: &mut Platform, parameters: &Value) {
+    platform
         .complete(
-            &service.tenant("acme"),
+            &platform.tenant("acme"),
             &Request::change("PATCH", "acme", json!({"parameters": parameters})),
         )
         .unwrap();
 }
 
 /// Waits until the notices of a tenant's instance contain a text.
-fn notice(service: &OnDemand, tenant: &'static str, text: &str) -> String {
+fn notice(platform: &Platform, tenant: &'static str, text: &str) -> String {
     wait::until_ok(text, || {
         let metadata =
-            service.tenant(tenant).send(&Request::fetch(tenant))?.body["metadata"].to_string();
+            platform.tenant(tenant).send(&Request::fetch(tenant))?.body["metadata"].to_string();
         anyhow::ensure!(metadata.contains(text), "{metadata}");
         Ok(metadata)
     })

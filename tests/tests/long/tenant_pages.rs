@@ -6,7 +6,6 @@ mod client;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Result;
@@ -15,12 +14,12 @@ use harness::cluster::bundle::Bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
 use harness::cluster::provisioned::ZONE;
-use harness::cluster::provisioned::on_demand::{OnDemand, Settings};
+use harness::cluster::provisioned::platform::{BROKER, Platform, ROOT};
 use harness::cluster::wait;
-use harness::servers::pebble::Pebble;
 use harness::tool::Tool;
+use serde_json::json;
 
-use crate::self_service::{DOMAIN, create_record, start_ca};
+use crate::self_service::{DOMAIN, create_record};
 
 const HOSTS: [&str; 4] = ["h1", "h2", "h3", "h4"];
 const IMAGE: &str = "gatehouse.test/web:1";
@@ -28,7 +27,7 @@ const POLL: &str = "poll service_instances/shop-1";
 
 /// A tenant's terminal, with the manual beside it.
 struct Session {
-    service: OnDemand,
+    platform: Platform,
     /// The pages' code blocks, and the commands in their text.
     snippets: Vec<String>,
     used: BTreeSet<usize>,
@@ -38,15 +37,12 @@ struct Session {
 #[test]
 fn every_command_works_as_written() {
     let bundle = Bundle::current().unwrap();
-    let settings = Settings {
-        backups: "undelete_within: 1h",
-        maintenance: "",
-    };
-    let mut service = OnDemand::start("pages", &HOSTS, bundle.folder(), settings).unwrap();
-    let pebble = start_ca(&mut service);
-    let mut session = Session::new(service, &pebble);
+    let mut platform = Platform::boot("pages", &HOSTS, bundle.folder()).unwrap();
+    *platform.field("broker.backups.undelete_within") = json!("1h");
+    platform.install().unwrap();
+    let mut session = Session::new(platform);
     session.order();
-    session.publish(&pebble);
+    session.publish();
     let mut checks = Checks::default();
     checks.run(|| session.protect());
     checks.run(|| session.hear_of_a_rejected_ingress());
@@ -89,7 +85,7 @@ fn snippets(page: &str) -> Vec<String> {
 }
 
 impl Session {
-    fn new(service: OnDemand, pebble: &Pebble) -> Self {
+    fn new(platform: Platform) -> Self {
         let pages = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tenant")).unwrap();
         // The scenario `load_balancers` and the module `client` run these pages' commands.
         let pages = pages
@@ -97,32 +93,20 @@ impl Session {
             .filter(|it| !it.ends_with("load-balancers.md") && !it.ends_with("client.md"));
         let pages = pages.map(|it| fs::read_to_string(it).unwrap());
         let snippets = BTreeSet::from_iter(pages.flat_map(|it| snippets(&it)));
-        let site = &service.site;
-        let cas = fs::read_to_string(pebble.file("root.pem")).unwrap() + site.fleet.ca.pem();
-        site.write("cas.pem", &cas).unwrap();
-        site.write(".curlrc", "cacert = cas.pem\nfail-with-body\n")
+        let site = &platform.site;
+        site.write(".curlrc", &format!("cacert = {ROOT}\nfail-with-body\n"))
             .unwrap();
-        fs::copy(
-            site.fleet.home().join("acme.netrc"),
-            site.home.join(".netrc"),
-        )
-        .unwrap();
-        site.write(
-            "tenant.hosts",
-            &format!("{} broker.example.org\n", site.fleet.client.v4),
-        )
-        .unwrap();
+        fs::copy(site.home.join("acme.netrc"), site.home.join(".netrc")).unwrap();
+        let router = platform.router_address();
+        site.write("tenant.hosts", &format!("{router} {BROKER}\n"))
+            .unwrap();
         let placeholders = vec![
-            (
-                "broker.k8s.example.org",
-                "broker.example.org:8445".to_owned(),
-            ),
             ("YOUR-IMAGE", IMAGE.to_owned()),
             ("image=busybox", format!("image={IMAGE}")),
             ("ZONE", ZONE.to_owned()),
         ];
         Self {
-            service,
+            platform,
             snippets: Vec::from_iter(snippets),
             used: BTreeSet::new(),
             placeholders,
@@ -135,7 +119,7 @@ impl Session {
         let name = self
             .shell("osb GET service_instances/shop-1 | jq -j .metadata.attributes.cluster")
             .unwrap();
-        let router = self.service.site.fleet.routers[0].host.v4;
+        let router = self.platform.router_address();
         self.shell(&format!(
             "echo {router} api-{name}.{ZONE} {DOMAIN} >>tenant.hosts"
         ))
@@ -148,14 +132,14 @@ impl Session {
 
         let image = Image::web(&Parts::get().unwrap()).unwrap();
         let workers = Vec::from_iter(HOSTS.into_iter().filter(|it| {
-            self.service
+            self.platform
                 .site
                 .host(it)
                 .succeed(&["test", "-e", "/opt/gatehouse/bin/ctr"])
                 .is_ok()
         }));
         for image in [image.clone().named("docker.io/library/postgres:17"), image] {
-            self.service
+            self.platform
                 .site
                 .load(&image, "containerd", &workers)
                 .unwrap();
@@ -163,9 +147,9 @@ impl Session {
         self.placeholders.push(("NAME", name));
     }
 
-    fn publish(&mut self, pebble: &Pebble) {
+    fn publish(&mut self) {
         let message = self.run(r#"{"domains": "#);
-        create_record(&self.service, pebble, &message);
+        create_record(&self.platform, &message);
         self.run("openssl rand");
         let deploy = self.snippet("kubectl create deployment shop");
         let (deploy, visit) = deploy.trim_end().rsplit_once('\n').unwrap();
@@ -298,12 +282,7 @@ impl Session {
     fn run(&mut self, text: &str) -> String {
         let snippet = self.snippet(text);
         let command = self.command(&snippet);
-        let running = thread::spawn(|| command.succeed());
-        // The pool reimages hosts only during such a wait.
-        self.service
-            .until(text, |_| Ok(running.is_finished().then_some(())))
-            .unwrap();
-        running.join().unwrap().unwrap()
+        self.platform.while_reimaging(|| command.succeed()).unwrap()
     }
 
     fn shell(&self, script: &str) -> Result<String> {
@@ -311,7 +290,7 @@ impl Session {
     }
 
     fn command(&self, script: &str) -> Tool {
-        let site = &self.service.site;
+        let site = &self.platform.site;
         let osb = self
             .snippets
             .iter()

@@ -10,9 +10,10 @@ use config::ports;
 use config::roles::Role;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::stateful;
-use harness::cluster::provisioned::on_demand::{BROKER, OnDemand, PORT, Settings};
+use harness::cluster::provisioned::platform::{BROKER, CLUSTERED, Platform, SINGLE};
 use harness::cluster::provisioned::{Person, ZONE};
 use harness::tool::Tool;
+use serde_json::{Value, json};
 
 use crate::isolation::knock;
 use crate::report::Report;
@@ -21,8 +22,6 @@ const HOSTS: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
 /// The clusters of acme and of globex.
 const SHOP: &str = "shop";
 const LAB: &str = "lab";
-const CLUSTERED: &str = "clustered";
-const SINGLE: &str = "single";
 const OLD_KUBECONFIG: &str = "ci.kubeconfig";
 /// A tenant's file on each of its hosts. No reset removes it.
 const MARKER: &str = "/root/left-by-acme";
@@ -34,27 +33,31 @@ struct Bound {
 }
 
 struct Demo<'a> {
-    service: &'a mut OnDemand,
+    platform: &'a mut Platform,
     report: &'a mut Report,
 }
 
-/// Runs `acts` against a broker, and notes the network namespaces that must be empty afterwards.
-fn with_broker(
+/// Runs `acts` on a platform with this `broker` section, and notes the network namespaces that must be empty afterwards.
+fn with_platform(
     hosts: &[&str],
-    settings: Settings,
+    broker: Value,
     inodes: &mut Vec<u64>,
     report: &mut Report,
-    acts: impl FnOnce(&mut OnDemand, &mut Report) -> Result<()>,
+    acts: impl FnOnce(&mut Platform, &mut Report) -> Result<()>,
 ) -> Result<()> {
     report.line("building the bundle if it is out of date (about 30 s)");
     let bundle = Bundle::current()?;
-    let mut service = OnDemand::start("demo", hosts, bundle.folder(), settings)?;
-    let result = acts(&mut service, report);
+    let mut platform = Platform::boot("demo", hosts, bundle.folder())?;
+    *platform.field("broker") = broker;
+    report.command("provisioner platform apply");
+    let result = platform
+        .install()
+        .and_then(|()| acts(&mut platform, report));
     if result.is_err() && !harness::interrupt::is_interrupted() {
-        report.log("end of the broker's log", &service.log());
+        report.log("end of the broker's log", &platform.broker_log());
     }
-    let (site, fleet) = (&service.site, &service.site.fleet);
-    let others = [&fleet.routers[0].host, &fleet.client, &site.stranger];
+    let site = &platform.site;
+    let others = [&site.fleet.client, &site.stranger];
     for host in site.hosts.iter().map(|it| it.host()).chain(others) {
         inodes.push(host.namespace.inode()?);
     }
@@ -63,10 +66,9 @@ fn with_broker(
 
 /// The whole demo.
 pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
-    report.heading("Four bare hosts in a pool, a router and a broker");
-    let settings = Settings::default();
-    with_broker(&HOSTS, settings, inodes, report, |service, report| {
-        let mut demo = Demo { service, report };
+    report.heading("Four bare hosts in a pool, and an edge host with a router and a broker");
+    with_platform(&HOSTS, json!({}), inodes, report, |platform, report| {
+        let mut demo = Demo { platform, report };
         demo.pool()?;
         let shop = demo.first_order()?;
         let lab = demo.second_order()?;
@@ -81,10 +83,9 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
 
 impl Demo<'_> {
     fn log_in(&self, tenant: &'static str) -> Result<Person> {
-        self.report.command(&format!(
-            "gatehouse login {BROKER}:{PORT} --account {tenant}"
-        ));
-        self.service.user(tenant)
+        self.report
+            .command(&format!("gatehouse login {BROKER} --account {tenant}"));
+        self.platform.user(tenant)
     }
 
     fn first_order(&mut self) -> Result<Bound> {
@@ -92,7 +93,7 @@ impl Demo<'_> {
         let (person, began) = (self.log_in("acme")?, Instant::now());
         self.gatehouse(&person, "plans")?;
         self.gatehouse(&person, &format!("create {SHOP} --plan {CLUSTERED}"))?;
-        let name = self.service.introduce(&person, SHOP)?;
+        let name = self.platform.introduce(&person, SHOP)?;
         self.nodes(&person, 1)?;
         let seen = "1 master and 1 worker; kubectl works through the router";
         self.report.moment("create", began, seen);
@@ -117,7 +118,7 @@ impl Demo<'_> {
         self.report.heading("globex orders a cluster");
         let (person, began) = (self.log_in("globex")?, Instant::now());
         self.gatehouse(&person, &format!("create {LAB} --plan {SINGLE}"))?;
-        let name = self.service.introduce(&person, LAB)?;
+        let name = self.platform.introduce(&person, LAB)?;
         self.nodes(&person, 1)?;
         let seen = "1 host; kubectl works through the router";
         self.report.moment("a second tenant's order", began, seen);
@@ -142,7 +143,7 @@ impl Demo<'_> {
         self.report
             .holds("the broker hides acme's cluster from globex");
 
-        let router = self.service.site.fleet.routers[0].host.v4;
+        let router = self.platform.router_address();
         lab.person
             .resolve(&format!("api-{}.{ZONE}", shop.name), router)?;
         let server = format!("--server=https://api-{}.{ZONE}", shop.name);
@@ -150,13 +151,14 @@ impl Demo<'_> {
         self.report
             .holds("acme's API server rejects globex's token");
 
-        let site = &self.service.site;
+        let site = &self.platform.site;
         let workers = shop.person.kubectl(&["get", "nodes", "--output=wide"])?;
-        let own = self.service.leased(&lab.name)?;
+        let own = self.platform.leased(&lab.name)?;
         ensure!(own.len() == 1, "globex has the hosts {own:?}");
-        let (own, router) = (site.host(&own[0]).host(), &site.fleet.routers[0].host);
+        let own = site.host(&own[0]).host();
+        let router = self.platform.front().host();
         let (mut all, mut reached) = (0, 0);
-        for name in self.service.leased(&shop.name)? {
+        for name in self.platform.leased(&shop.name)? {
             let host = site.host(&name).host();
             let role = match workers.contains(&format!(" {} ", host.v4)) {
                 true => Role::Worker,
@@ -198,13 +200,13 @@ impl Demo<'_> {
     fn delete(&mut self, shop: &Bound) -> Result<()> {
         self.report.heading("acme deletes its cluster");
         let began = Instant::now();
-        let hosts = self.service.leased(&shop.name)?;
+        let hosts = self.platform.leased(&shop.name)?;
         let mut keys = Vec::new();
-        for host in hosts.iter().map(|it| self.service.site.host(it)) {
+        for host in hosts.iter().map(|it| self.platform.site.host(it)) {
             host.write(MARKER, b"", 0o644)?;
             keys.push(host.host_key().to_owned());
         }
-        let registered = self.service.registered(&shop.name)?;
+        let registered = self.platform.registered(&shop.name)?;
         ensure!(
             !registered.is_empty(),
             "the route registry never had the cluster"
@@ -216,15 +218,15 @@ impl Demo<'_> {
         )?;
         self.gatehouse(&shop.person, &format!("delete {SHOP} --yes"))?;
         self.pool()?;
-        let leased = self.service.leased(&shop.name)?;
+        let leased = self.platform.leased(&shop.name)?;
         ensure!(leased.is_empty(), "{leased:?} are still leased");
-        let registered = self.service.registered(&shop.name)?;
+        let registered = self.platform.registered(&shop.name)?;
         ensure!(
             registered.is_empty(),
             "the route registry still has its {registered:?}"
         );
         for (name, key) in hosts.iter().zip(keys) {
-            let host = self.service.site.host(name);
+            let host = self.platform.site.host(name);
             host.succeed(&["test", "!", "-e", MARKER])?;
             ensure!(host.host_key() != key, "{name} has kept its SSH host key");
         }
@@ -246,7 +248,7 @@ impl Demo<'_> {
         self.report.heading("acme restores it");
         let (person, began) = (shop.person.clone(), Instant::now());
         self.gatehouse(&person, &format!("undelete {SHOP}"))?;
-        let name = self.service.introduce(&person, SHOP)?;
+        let name = self.platform.introduce(&person, SHOP)?;
         ensure!(name == shop.name, "the cluster has another name: {name}");
         self.nodes(&person, 2)?;
         let objects = ["get", "configmap/prices", "secret/till"];
@@ -277,10 +279,10 @@ impl Demo<'_> {
     fn in_ledger(&self, cluster: &str, person: &Person, script: &str) -> Result<String> {
         // The demo has no image registry.
         let (site, workers) = (
-            &self.service.site,
+            &self.platform.site,
             person.kubectl(&["get", "nodes", "--output=wide"])?,
         );
-        for host in self.service.leased(cluster)? {
+        for host in self.platform.leased(cluster)? {
             if workers.contains(&format!(" {} ", site.host(&host).host().v4)) {
                 site.load_shop(&[&host])?;
             }
@@ -294,10 +296,9 @@ impl Demo<'_> {
 
     fn gatehouse(&mut self, person: &Person, arguments: &str) -> Result<()> {
         self.report.command(&format!("gatehouse {arguments}"));
-        let output = self
-            .service
-            .run(person.shell(&format!("gatehouse {arguments} 2>&1")))?;
-        self.report.result(&output.stdout);
+        let command = person.shell(&format!("gatehouse {arguments} 2>&1"));
+        let output = self.platform.while_reimaging(|| command.succeed())?;
+        self.report.result(&output);
         Ok(())
     }
 
@@ -334,8 +335,7 @@ impl Demo<'_> {
 
     fn pool(&self) -> Result<()> {
         self.report.command("provisioner pool status");
-        let status = self.service.site.provision(&["pool", "status"], 0)?;
-        self.report.result(&status.stdout);
+        self.report.result(&self.platform.pool(&["status"])?);
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::on_demand::platform;
+use harness::cluster::provisioned::platform;
 use harness::cluster::provisioned::{Site, ZONE};
 use harness::tool::Tool;
 use harness::{interrupt, program};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use harness::cluster::bundle;
-use harness::cluster::provisioned::on_demand::platform;
+use harness::cluster::provisioned::platform;
 use harness::cluster::provisioned::{Site, ZONE};
 use harness::process::Process;
 use harness::{interrupt, program, wait};

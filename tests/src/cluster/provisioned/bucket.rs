@@ -1,24 +1,22 @@
-//! An S3 server, `SeaweedFS`, on the loopback of the operator's machine.
+//! An S3 server, `SeaweedFS`, on the operator's machine.
 
 use std::fs;
 use std::process::Command;
 
 use anyhow::Result;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Site;
 use crate::cluster::{parts, wait};
 use crate::process::Process;
 use crate::tool::Tool;
 
-const URL: &str = "http://127.0.0.1:8333/backups";
-
 impl Site {
     /// Starts the server with one bucket. Returns it, and the value for `volume_backups.s3`.
     ///
     /// # Errors
     /// If it does not start.
-    pub fn start_bucket(&self) -> Result<(Process, String)> {
+    pub fn start_bucket(&self) -> Result<(Process, Value)> {
         let identity = json!({"name": "operator", "credentials": [{"accessKey": "operator", "secretKey": "s3-secret"}], "actions": ["Admin"]});
         self.write("s3.json", &json!({"identities": [identity]}).to_string())?;
         self.write(
@@ -38,7 +36,8 @@ impl Site {
         command
             .arg(parts::downloaded("seaweedfs-4.18/weed")?)
             .current_dir(&self.home);
-        command.args("server -ip=127.0.0.1 -dir=s3 -s3 -s3.config=s3.json -volume.max=50 -master.volumeSizeLimitMB=256 -volume.preStopSeconds=0".split(' '));
+        command.args("server -dir=s3 -s3 -s3.config=s3.json -volume.max=50 -master.volumeSizeLimitMB=256 -volume.preStopSeconds=0".split(' '));
+        command.arg(format!("-ip={}", self.fleet.client.v4));
         let server = Process::start(
             "s3",
             command,
@@ -46,10 +45,8 @@ impl Site {
             &self.home,
         )?;
         wait::until_ok("the bucket", || self.s3("PUT"))?;
-        Ok((
-            server,
-            format!("{{url: '{URL}', credentials: s3.credentials}}"),
-        ))
+        let settings = json!({"url": self.bucket_url(), "credentials": "s3.credentials"});
+        Ok((server, settings))
     }
 
     /// The size of the data in the bucket's restic repositories.
@@ -65,11 +62,15 @@ impl Site {
         sizes.map(|it| Ok(it.0.parse::<u64>()?)).sum()
     }
 
+    fn bucket_url(&self) -> String {
+        format!("http://{}:8333/backups", self.fleet.client.v4)
+    }
+
     fn s3(&self, method: &str) -> Result<String> {
         let flags = "--fail-with-body --silent --aws-sigv4 aws:amz:us-east-1:s3 --user operator:s3-secret --request";
         Tool::new("curl")
             .args(flags.split(' '))
-            .args([method, URL])
+            .args([method, &self.bucket_url()])
             .namespace(Some(&self.fleet.client.namespace))
             .succeed()
     }

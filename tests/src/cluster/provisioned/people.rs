@@ -65,27 +65,13 @@ impl Site {
         let passthrough = settings.is_ok_and(|it| it.contains("api: {passthrough: true"));
         let file = if passthrough { &file[..2] } else { &file };
         self.provision(&[command, file].concat(), 0)?;
-        self.holder(label, kubeconfig, &[cluster], release, &self.fleet.client)
+        let router = (self.fleet.routers[0].host.v4, ca.clone());
+        let machine = &self.fleet.client;
+        self.holder(router, label, kubeconfig, &[cluster], release, machine)
     }
 
-    /// The holder of a kubeconfig, on a machine where the names of these clusters resolve to the router.
+    /// The holder of a kubeconfig, on a machine that trusts this CA and where the names of these clusters resolve to this router.
     pub(super) fn holder(
-        &self,
-        label: &str,
-        kubeconfig: PathBuf,
-        clusters: &[&str],
-        release: Release,
-        machine: &Host,
-    ) -> Result<Person> {
-        let router = (
-            self.fleet.routers[0].host.v4,
-            self.fleet.home().join("ca.pem"),
-        );
-        self.holder_through(router, label, kubeconfig, clusters, release, machine)
-    }
-
-    /// The same with another router's address and CA.
-    pub(super) fn holder_through(
         &self,
         (router, ca): (IpAddr, PathBuf),
         label: &str,

@@ -7,64 +7,58 @@ use std::time::{Duration, Instant};
 use harness::clients::browser::Browser;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::{ingress, stateful, web};
-use harness::cluster::provisioned::on_demand::{BROKER, OnDemand, PORT, Settings};
+use harness::cluster::provisioned::platform::{BROKER, Platform};
 use harness::cluster::provisioned::{Person, ZONE};
 use harness::cluster::wait;
 use harness::servers::glewlwyd::Glewlwyd;
 use serde_json::json;
 
 use super::tab::Tab;
-use crate::broker_volumes::edit;
-use crate::self_service::{DOMAIN, create_record, start_ca};
+use crate::self_service::{DOMAIN, create_record};
 
 const RECHECK: Duration = Duration::from_secs(5);
 
 #[test]
 fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     let bundle = Bundle::current().unwrap();
-    let settings = Settings {
-        backups: "undelete_within: 7d",
-        maintenance: "check_every: 10s",
-    };
-    let mut service = OnDemand::start("console", &["h1"], bundle.folder(), settings).unwrap();
-    let (pebble, host) = (start_ca(&mut service), format!("{BROKER}:{PORT}"));
-    let provider = add_provider(&mut service, &host);
-    let rules = format!(
-        "MAP {BROKER} {}, EXCLUDE 10.*, EXCLUDE 127.*",
-        service.site.fleet.client.v4
-    );
-    let namespace = service.site.stranger.namespace.clone();
+    let mut platform = Platform::boot("console", &["h1"], bundle.folder()).unwrap();
+    *platform.field("broker.backups.undelete_within") = json!("7d");
+    *platform.field("broker.maintenance.check_every") = json!("10s");
+    let provider = add_provider(&mut platform);
+    platform.install().unwrap();
+    let router = platform.router_address();
+    let rules = format!("MAP {BROKER} {router}, EXCLUDE 10.*, EXCLUDE 127.*");
+    let namespace = platform.site.stranger.namespace.clone();
     let mut tab = Tab::new(
         Browser::resolving(Some(&namespace), &rules).unwrap(),
         Duration::from_mins(4),
     );
 
-    tab.open(&format!("https://{host}/"));
+    tab.open(&format!("https://{BROKER}/"));
     tab.shows("h1", "Log in");
     tab.inspect("login");
     tab.log_in_as("ann");
     tab.press("Create cluster");
     tab.fill("name", "shop");
     tab.press("Create cluster");
-    reaches(&mut service, &mut tab, "healthy");
+    reaches(&mut platform, &mut tab, "healthy");
 
     tab.press("Connect");
     tab.inspect("dialog-connect");
     tab.confirm("Download kubeconfig");
-    let user = service.user("acme").unwrap();
+    let user = platform.user("acme").unwrap();
     fs::write(
         user.home().join("kubeconfig"),
         tab.downloaded("shop.kubeconfig"),
     )
     .unwrap();
-    let id = service.introduce(&user, "shop").unwrap();
+    let id = platform.introduce(&user, "shop").unwrap();
     log_in_client(&mut tab, &user);
     assert!(user.kubectl(&["get", "nodes"]).unwrap().contains(" Ready "));
 
     let app = format!("shop-apps-{id}.{ZONE}");
-    service.site.load_shop(&["h1"]).unwrap();
-    user.resolve(&app, service.site.fleet.routers[0].host.v4)
-        .unwrap();
+    platform.site.load_shop(&["h1"]).unwrap();
+    user.resolve(&app, router).unwrap();
     for object in [
         web("shop", 1),
         ingress(&app, "shop"),
@@ -105,7 +99,7 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
         user.in_pod("ledger-0", "cat /data/sales").unwrap(),
         "2 teas"
     );
-    reaches(&mut service, &mut tab, "healthy");
+    reaches(&mut platform, &mut tab, "healthy");
     tab.shows("#traffic", "p95");
     tab.inspect("cluster");
     let total = "fetch('/v1/accounts/acme/clusters/shop/traffic?range=day', {headers: {Authorization: `Bearer ${localStorage.session}`}})
@@ -118,19 +112,19 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
 
     let records = tab
         .run("[...document.querySelectorAll('#domains pre')].map((it) => it.innerText).join(' ')");
-    create_record(&service, &pebble, records.as_str().unwrap());
+    create_record(&platform, records.as_str().unwrap());
     tab.shows("#domains .badge", "ready");
 
     tab.press("Delete");
     tab.fill("confirm", "shop");
     tab.confirm("Delete");
-    reaches(&mut service, &mut tab, "deleted");
+    reaches(&mut platform, &mut tab, "deleted");
     tab.inspect("cluster-deleted");
     tab.press("Undelete");
     tab.inspect("dialog-undelete");
     tab.confirm("Undelete");
-    reaches(&mut service, &mut tab, "healthy");
-    service.site.load_shop(&["h1"]).unwrap();
+    reaches(&mut platform, &mut tab, "healthy");
+    platform.site.load_shop(&["h1"]).unwrap();
     // The token from before the delete is revoked, and kubectl may still have it.
     user.shell("gatehouse use shop").succeed().unwrap();
     assert_eq!(
@@ -157,16 +151,17 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
         "{renewal:?}"
     );
     tab.has_no_errors();
+    platform.run_on_cluster(&id, &["verify"]).unwrap();
 }
 
-fn add_provider(service: &mut OnDemand, host: &str) -> Glewlwyd {
-    let machine = service.site.fleet.network.host("login").unwrap();
-    let provider = Glewlwyd::start(&machine, &service.site.fleet.ca).unwrap();
-    let mut oidc = provider.register(host, &service.site.home).unwrap();
+fn add_provider(platform: &mut Platform) -> Glewlwyd {
+    let machine = platform.site.fleet.network.host("login").unwrap();
+    let provider = Glewlwyd::start(&machine, &platform.site.fleet.ca).unwrap();
+    let mut oidc = provider.register(BROKER, &platform.site.home).unwrap();
     oidc["recheck_after"] = json!(format!("{}s", RECHECK.as_secs()));
     provider.set_user("ann", &["everyone", "admins"]).unwrap();
-    let section = format!("oidc: {oidc}\naccounts: [{{\"admins\": [admins], ");
-    edit(service, "broker.yaml", "accounts: [{", &section);
+    *platform.field("broker.oidc") = oidc;
+    platform.field("accounts")[0]["admins"] = json!(["admins"]);
     provider
 }
 
@@ -193,9 +188,9 @@ fn log_in_client(tab: &mut Tab, user: &Person) {
     tab.open(page.as_str().unwrap());
 }
 
-fn reaches(service: &mut OnDemand, tab: &mut Tab, state: &str) {
+fn reaches(platform: &mut Platform, tab: &mut Tab, state: &str) {
     let expression = "document.querySelector('#state')?.innerText";
-    service
+    platform
         .until(state, |_| Ok((tab.run(expression) == state).then_some(())))
         .unwrap();
 }

@@ -103,10 +103,10 @@ enum Router {
 impl Day {
     fn set(&mut self, field: &str, value: impl Into<Value>, expected: Router) -> Result<()> {
         const PID: &str = "systemctl show -P MainPID gatehouse-router";
-        let before = self.on_edge(PID)?;
+        let before = self.platform.on_edge(PID)?;
         self.platform.set(field, value)?;
         self.setting_changed = Instant::now();
-        let found = if self.on_edge(PID)? == before {
+        let found = if self.platform.on_edge(PID)? == before {
             Router::Stays
         } else {
             Router::IsReplaced
@@ -121,7 +121,7 @@ impl Day {
     /// A login through the router, kubectl with a token of its own, and an update.
     fn use_client(&mut self) -> Result<()> {
         let user = self.shops[ACME].owner.at_new_home("acme-home")?;
-        let account = self.platform.tenant("acme", &self.office);
+        let account = self.platform.tenant_at("acme", &self.office);
         account.log_in(&user, self.platform.front().host().v4)?;
         let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; gatehouse logout";
         user.shell(script).succeed().map(drop)

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use anyhow::Result;
 use harness::checks::Checks;
-use harness::cluster::provisioned::on_demand::platform::Platform;
+use harness::cluster::provisioned::platform::Platform;
 use harness::cluster::provisioned::{Person, Site, objects};
 use harness::cluster::wait;
 use harness::guard::knock;

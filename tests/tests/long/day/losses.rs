@@ -6,8 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::on_demand::Request;
-use harness::cluster::provisioned::on_demand::platform::{Platform, SINGLE};
+use harness::cluster::provisioned::platform::{Platform, Request, SINGLE};
 use harness::cluster::wait;
 use serde_json::Value;
 
@@ -58,7 +57,7 @@ fn lose(day: &mut Day, old: &str, new: &str) -> Result<()> {
     let before = stored(&day.platform)?;
     let (instance, tenant) = (
         format!("blog-{new}"),
-        day.platform.tenant("globex", &day.office),
+        day.platform.tenant_at("globex", &day.office),
     );
     day.platform.log_in(&tenant)?;
     tenant
@@ -124,20 +123,14 @@ fn status(platform: &Platform) -> Result<Value> {
     Ok(serde_json::from_str(&output.stdout)?)
 }
 
-fn record(platform: &Platform, instance: &str) -> Result<Value> {
-    Ok(serde_json::from_str(
-        &platform.fleet(&["status", instance, "--json"])?,
-    )?)
-}
-
 fn phase(platform: &Platform, instance: &str) -> Result<Value> {
-    Ok(record(platform, instance)?["phase"].take())
+    Ok(platform.cluster_status(instance)?["phase"].take())
 }
 
 fn wait_for_phase(platform: &Platform, instance: &str, wanted: &str) -> Result<()> {
     let record = wait::until_ok(&format!("{instance} to be {wanted}"), || {
         std::thread::sleep(Duration::from_secs(2));
-        let record = record(platform, instance)?;
+        let record = platform.cluster_status(instance)?;
         ensure!(
             record["phase"] == wanted || record["phase"] == "failed",
             "{record:#}"
@@ -158,7 +151,7 @@ fn wait_for_phase(platform: &Platform, instance: &str, wanted: &str) -> Result<(
 fn stored(platform: &Platform) -> Result<BTreeSet<String>> {
     let mut all = BTreeSet::new();
     for instance in ["acme", "blog-edge-4", "blog-edge-5", "blog-edge-6"] {
-        let Ok(record) = record(platform, instance) else {
+        let Ok(record) = platform.cluster_status(instance) else {
             continue;
         };
         let backups = record["backups"].as_array().into_iter().flatten();
@@ -217,7 +210,7 @@ fn rotate(day: &mut Day) -> Result<()> {
         ensure!(attempt(script).is_err(), "{secret} is still valid");
     }
     let (tenant, catalog) = (
-        platform.tenant("acme", &day.office),
+        platform.tenant_at("acme", &day.office),
         Request::get("catalog"),
     );
     tenant.send(&catalog)?.with_status(200)?;

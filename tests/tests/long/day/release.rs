@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use harness::cluster::bundle::{self, Bundle};
-use harness::cluster::provisioned::on_demand::platform::Platform;
+use harness::cluster::provisioned::platform::Platform;
 use harness::cluster::provisioned::{Person, Site};
 use harness::hosts::namespace::Host;
 use harness::hosts::real_host::RealHost;
@@ -44,7 +44,7 @@ pub(super) fn log_in(platform: &Platform, shop: &Shop, office: &Host) -> Result<
     let user = shop.owner.at_new_home("acme-user")?;
     user.install_client(&released_binaries()?.join("gatehouse"))?;
     platform
-        .tenant("acme", office)
+        .tenant_at("acme", office)
         .log_in(&user, platform.front().host().v4)?;
     user.shell(CLIENT_SESSION).succeed()?;
     Ok(user)

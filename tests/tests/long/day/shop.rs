@@ -6,7 +6,7 @@ use std::thread;
 use anyhow::{Result, ensure};
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
-use harness::cluster::provisioned::on_demand::platform::{Platform, SINGLE};
+use harness::cluster::provisioned::platform::{Platform, SINGLE};
 use harness::cluster::provisioned::{Person, Site, ZONE, objects};
 use harness::cluster::wait;
 use harness::hosts::namespace::Host;

@@ -7,7 +7,7 @@ use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::objects::stateful;
-use harness::cluster::provisioned::on_demand::platform::{CLUSTERED, Platform};
+use harness::cluster::provisioned::platform::{CLUSTERED, Platform};
 use harness::guard::knock;
 use harness::tool::Tool;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Result;
-use harness::cluster::provisioned::on_demand::platform::{Platform, ROOT};
+use harness::cluster::provisioned::platform::{Platform, ROOT};
 use harness::cluster::wait;
 use harness::hosts::line::Shape;
 use harness::hosts::namespace::Namespace;

@@ -2,18 +2,17 @@
 
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::stateful;
-use harness::cluster::provisioned::on_demand::{BROKER, OnDemand, PORT, Settings};
+use harness::cluster::provisioned::platform::Platform;
 
 const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 
 #[test]
 fn every_command_of_the_client_works_as_written() {
     let bundle = Bundle::current().unwrap();
-    let mut service =
-        OnDemand::start("client", &HOSTS, bundle.folder(), Settings::default()).unwrap();
-    let user = service.user("acme").unwrap();
-    let page = include_str!("../../../../docs/tenant/client.md")
-        .replace("broker.k8s.example.org", &format!("{BROKER}:{PORT}"));
+    let mut platform = Platform::boot("client", &HOSTS, bundle.folder()).unwrap();
+    platform.install().unwrap();
+    let user = platform.user("acme").unwrap();
+    let page = include_str!("../../../../docs/tenant/client.md");
     let blocks = page
         .split("\n```")
         .skip(1)
@@ -30,14 +29,17 @@ fn every_command_of_the_client_works_as_written() {
         let typed = user.shell(&format!(
             "{{ {answers}; do sleep 1; done; }} | script -qec 'sh line' /dev/null"
         ));
-        let printed = service.run(typed).unwrap().stdout.replace("yes\r\n", "");
+        let printed = platform
+            .while_reimaging(|| typed.succeed())
+            .unwrap()
+            .replace("yes\r\n", "");
         println!("$ {line}\n{printed}");
         transcript += &printed;
         if line.starts_with("gatehouse create") {
-            let id = service.introduce(&user, "shop").unwrap();
-            for host in service.leased(&id).unwrap() {
+            let id = platform.introduce(&user, "shop").unwrap();
+            for host in platform.leased(&id).unwrap() {
                 // A master has no container runtime.
-                let _ = service.site.load_shop(&[&host]);
+                let _ = platform.site.load_shop(&[&host]);
             }
             user.kubectl_with(&["apply", "-f", "-"], &stateful("db", "web", "64Mi"))
                 .unwrap();
@@ -62,4 +64,6 @@ fn every_command_of_the_client_works_as_written() {
         "{typo:?}"
     );
     assert!(user.kubectl(&["get", "pvc"]).unwrap().contains("data-copy"));
+    let id = platform.introduce(&user, "shop").unwrap();
+    platform.run_on_cluster(&id, &["verify"]).unwrap();
 }

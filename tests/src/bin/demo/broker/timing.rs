@@ -1,13 +1,14 @@
 //! `./x bench broker`: the time from an order to the first kubectl, against `provisioner apply` of the same cluster.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use harness::bench::statistics::{Spread, shown};
 use harness::cluster::provisioned::ClusterPlan;
-use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
+use harness::cluster::provisioned::platform::{Platform, Request, SINGLE};
+use serde_json::json;
 
-use super::{SINGLE, with_broker};
+use super::with_platform;
 use crate::report::Report;
 
 /// Both sides use this host, reinstalled each time. `Site::write_cluster` expects the name.
@@ -17,18 +18,15 @@ const HOST: &str = "m1";
 pub(crate) fn measure(rounds: usize, inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     report.heading("An order of the single plan, and `provisioner apply` of the same cluster");
     // This only shortens the delete between rounds. The first check and backup run as always.
-    let settings = Settings {
-        backups: "undelete_within: 0",
-        ..Settings::default()
-    };
-    with_broker(&[HOST], settings, inodes, report, |service, report| {
-        service.site.write_cluster(&ClusterPlan::new(1, 0))?;
+    let broker = json!({"backups": {"undelete_within": 0}});
+    with_platform(&[HOST], broker, inodes, report, |platform, report| {
+        platform.write_cluster(&ClusterPlan::new(1, 0))?;
         let (mut applies, mut orders) = (Vec::new(), Vec::new());
         for round in 0..rounds {
             for is_order in [round % 2 == 1, round % 2 == 0] {
                 match is_order {
-                    true => orders.push(order(service, &format!("round-{round}"), report)?),
-                    false => applies.push(apply(service, report)?),
+                    true => orders.push(order(platform, &format!("round-{round}"), report)?),
+                    false => applies.push(apply(platform, report)?),
                 }
             }
         }
@@ -45,32 +43,30 @@ pub(crate) fn measure(rounds: usize, inodes: &mut Vec<u64>, report: &mut Report)
     })
 }
 
-fn apply(service: &mut OnDemand, report: &Report) -> Result<f64> {
+fn apply(platform: &mut Platform, report: &Report) -> Result<f64> {
     let began = Instant::now();
-    service.site.provision(&["apply", "--yes"], 0)?;
+    platform.site.provision(&["apply", "--yes"], 0)?;
     let took = began.elapsed().as_secs_f64();
     report.line(&format!("apply {took:.2} s"));
-    service.site.provision(&["destroy", "--yes"], 0)?;
-    service.reimage_by_hand(HOST)?;
+    platform.site.provision(&["destroy", "--yes"], 0)?;
+    platform.reimage_by_hand(HOST)?;
     Ok(took)
 }
 
-fn order(service: &mut OnDemand, instance: &str, report: &Report) -> Result<f64> {
-    let (tenant, began) = (service.tenant("acme"), Instant::now());
-    let order = Request::order(instance, SINGLE, None);
-    let cluster = service.complete(&tenant, &order)?.cluster()?;
+fn order(platform: &mut Platform, instance: &str, report: &Report) -> Result<f64> {
+    let mut tenant = platform.tenant("acme");
+    tenant.poll_interval = Duration::from_millis(250);
+    let began = Instant::now();
+    tenant.complete(&Request::order(instance, SINGLE, None))?;
     let created = began.elapsed().as_secs_f64();
-    let binding = format!("{instance}/service_bindings/admin");
-    service.complete(&tenant, &Request::bind(&binding, SINGLE))?;
-    let response = tenant.send(&Request::fetch(&binding))?;
+    let person = platform.bind(&tenant, instance, instance)?;
     let bound = began.elapsed().as_secs_f64();
-    let person = service.holder(instance, &response, &[&cluster])?;
     person.kubectl(&["get", "nodes"])?;
     let took = began.elapsed().as_secs_f64();
     report.line(&format!(
         "order {took:.2} s: created after {created:.2} s, bound after {bound:.2} s"
     ));
-    service.complete(&tenant, &Request::delete(instance, SINGLE))?;
+    platform.complete(&tenant, &Request::delete(instance, SINGLE))?;
     Ok(took)
 }
 

@@ -1,38 +1,59 @@
-//! A site whose router and broker `provisioner platform` installs.
+//! A site whose routers and broker `provisioner platform` installs, and whose clusters tenants order.
+
+mod broker;
+mod libvirt;
+mod orders;
+mod pool;
+mod tenant;
 
 use std::fs::{self, Permissions};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
+use config::ports;
 use serde_json::{Value, json};
 
-use super::{Request, Response, TENANTS, Tenant};
-use crate::cluster::parts::Release;
-use crate::cluster::provisioned::{PATIENCE, Person, Site, ZONE};
-use crate::hosts::namespace::Host;
+pub use self::pool::Reimaged;
+pub use self::tenant::{Request, Response, Tenant};
+use super::{ClusterPlan, Site, ZONE};
+use crate::folder;
 use crate::hosts::real_host::RealHost;
 use crate::servers::pebble::Pebble;
-use crate::{cluster, folder, wait};
+
+/// The host name of the broker.
+pub const BROKER: &str = "broker.k8s.example.org";
 
 /// The CA of the certificates that Pebble issues, in the operator's directory.
 pub const ROOT: &str = "pebble-root.pem";
 
 /// The plan with one host.
 pub const SINGLE: &str = "single";
-/// The plan with a master and two workers.
+/// The plan with a master and workers.
 pub const CLUSTERED: &str = "clustered";
+
+/// The accounts of the broker. Each is a tenant.
+const TENANTS: [&str; 2] = ["acme", "globex"];
+
+/// The operator's credential for the route registry, on an edge host.
+const REGISTRY_TOKEN: &str = "/etc/gatehouse/operator.token";
+/// The CA of the route registry's certificate, on an edge host.
+const REGISTRY_CA: &str = "/etc/kubernetes/pki/ca.crt";
+/// The broker's private SSH key, on an edge host.
+const BROKER_SSH_KEY: &str = "/var/lib/gatehouse/broker/.ssh/id_ed25519";
 
 /// Edge hosts, and a pool of hosts for clusters.
 #[derive(Debug)]
 pub struct Platform {
-    _ca: Pebble,
+    /// The ACME CA, with the name server of the public DNS.
+    pub acme: Pebble,
     /// The content of `platform.yaml`.
     spec: Value,
     /// The hosts and the operator's machine.
     pub site: Site,
+    /// Every run of the pool's `reimage` hook so far.
+    pub reimaged: Vec<Reimaged>,
 }
 
 impl Platform {
@@ -53,13 +74,43 @@ impl Platform {
         Ok(platform)
     }
 
+    /// Boots the hosts, and describes a platform with one edge host, for tenants who come and go. Its pool has hooks, the
+    /// plan `clustered` starts with one worker, and every domain leads to its router. [`Platform::install`] installs it.
+    ///
+    /// # Errors
+    /// If a part does not start.
+    pub fn boot(label: &str, pool: &[&str], bundle: &Path) -> Result<Self> {
+        let edge = ["edge-1"];
+        let site = Site::start(label, &[&edge, pool].concat(), bundle)?;
+        let mut platform = Self::describe(site, &edge, pool)?;
+        platform.add_pool_hooks()?;
+        let clustered = &mut platform.field("catalog.plans")[1];
+        clustered["description"] = json!("A master and workers");
+        clustered["workers"] = json!(1);
+        clustered["sizes"] = json!(["small", "medium"]);
+        platform.acme.resolve_all_to(platform.router_address())?;
+        let name_server = platform.acme.name_server();
+        *platform.field("catalog.cluster.dns.public_resolvers") = json!([name_server]);
+        Ok(platform)
+    }
+
+    /// Applies the file, gives each account its password, and waits until the broker responds.
+    ///
+    /// # Errors
+    /// If `platform apply` fails.
+    pub fn install(&self) -> Result<()> {
+        self.apply(&[])?;
+        self.log_in_all()?;
+        self.wait_for_broker()
+    }
+
     /// Describes a platform on the site's hosts, with the site's bundle. The first [`Platform::apply`] installs it.
     ///
     /// # Errors
     /// If the ACME CA does not start.
     pub fn describe(mut site: Site, edge: &[&str], pool: &[&str]) -> Result<Self> {
         site.fleet.routers.clear();
-        let ca = start_ca(&site)?;
+        let acme = start_ca(&site)?;
         let host = |name: &&str| entry(&site, name);
         let spec = json!({
             "zone": ZONE,
@@ -82,9 +133,10 @@ impl Platform {
             "pool": {"hosts": Vec::from_iter(pool.iter().map(host))},
         });
         Ok(Self {
-            _ca: ca,
+            acme,
             spec,
             site,
+            reimaged: Vec::new(),
         })
     }
 
@@ -101,6 +153,17 @@ impl Platform {
     pub fn field(&mut self, path: &str) -> &mut Value {
         path.split('.')
             .fold(&mut self.spec, |section, key| &mut section[key])
+    }
+
+    /// Removes a field from `platform.yaml`. That takes effect with the next [`Platform::apply`].
+    pub fn unset(&mut self, path: &str) {
+        let (section, key) = match path.rsplit_once('.') {
+            Some((section, key)) => (self.field(section), key),
+            None => (&mut self.spec, path),
+        };
+        if let Some(fields) = section.as_object_mut() {
+            fields.remove(key);
+        }
     }
 
     /// Adds a bundle to the catalog as its newest release, and applies the file. The platform's own hosts get its binaries.
@@ -165,64 +228,38 @@ impl Platform {
         self.apply(&["--abandon", destroyed])
     }
 
-    fn router_address(&self) -> IpAddr {
+    /// Returns the address of the router that the tenants' own commands use.
+    #[must_use]
+    pub fn router_address(&self) -> IpAddr {
         self.front().host().v4
     }
 
-    /// Runs `provisioner fleet` on an edge host.
-    ///
-    /// # Errors
-    /// If it fails without output. The exit status of `status` is the fleet's health.
-    pub fn fleet(&self, arguments: &[&str]) -> Result<String> {
-        let script = r#"output=$(/usr/local/bin/provisioner fleet "$@") || [ -n "$output" ] && printf %s "$output""#;
-        self.front()
-            .succeed(&[&["sh", "-c", script, "sh"], arguments].concat())
+    /// Returns the URL of the route registry on that router's host.
+    #[must_use]
+    pub fn registry_url(&self) -> String {
+        format!("https://{}:{}", self.router_address(), ports::REGISTRY)
     }
 
-    /// Runs a provisioner command on an ordered cluster, and returns its standard output.
+    /// Writes `cluster.yaml` for a cluster that the operator manages without the broker, behind the platform's router.
     ///
     /// # Errors
-    /// If the command fails.
-    pub fn run_on_cluster(&self, cluster: &str, command: &[&str]) -> Result<String> {
-        let fleet_run = ["/usr/local/bin/provisioner", "fleet", "run", cluster];
-        let tool = self.front().tool(&fleet_run)?.args(command);
-        let output = tool.patience(PATIENCE).run()?;
-        ensure!(
-            output.status.success(),
-            "{command:?} failed on {cluster}:\n{}{}",
-            output.stdout,
-            output.stderr
-        );
-        Ok(output.stdout)
-    }
-
-    /// Polls `fleet status` until its JSON meets a condition.
-    ///
-    /// # Errors
-    /// On timeout, or as soon as a fleet upgrade has stopped or is blocked.
-    pub fn wait_for_fleet(&self, is_done: impl Fn(&Value) -> bool) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let fleet: Value = serde_json::from_str(&self.fleet(&["status", "--json"])?)?;
-            ensure!(fleet["upgrade"]["blocked"][0].is_null(), "{fleet:#}");
-            if is_done(&fleet) {
-                return Ok(());
-            }
-            ensure!(
-                fleet["upgrade"]["state"] != "stopped" && Instant::now() < deadline,
-                "{fleet:#}"
-            );
-            std::thread::sleep(Duration::from_secs(2));
+    /// If the platform is not installed.
+    pub fn write_cluster(&self, plan: &ClusterPlan) -> Result<PathBuf> {
+        for (name, path) in [
+            ("operator.token", REGISTRY_TOKEN),
+            ("registry-ca.pem", REGISTRY_CA),
+        ] {
+            let content = self.front().succeed(&["cat", path])?;
+            folder::write_secret(&self.site.home.join(name), content)?;
         }
-    }
-
-    /// Upgrades every cluster to the newest release.
-    ///
-    /// # Errors
-    /// As [`Platform::wait_for_fleet`].
-    pub fn upgrade_fleet(&self) -> Result<()> {
-        self.fleet(&["upgrade"])?;
-        self.wait_for_fleet(|fleet| fleet["upgrade"]["state"] == "done")
+        let registry = json!({
+            "addresses": [self.registry_url()],
+            "ca": "registry-ca.pem",
+            "credentials": {"token": "operator.token"},
+        });
+        let registry = format!("registry: {registry}\n");
+        self.site
+            .write_cluster_behind(self.router_address(), &registry, plan)
     }
 
     /// Replaces all secrets, and gives the accounts their new passwords.
@@ -232,21 +269,13 @@ impl Platform {
     pub fn rotate(&self) -> Result<()> {
         self.site
             .provision(&["platform", "rotate", "--all", "--yes"], 0)?;
-        TENANTS
-            .iter()
-            .try_for_each(|it| self.log_in(&self.tenant(it, &self.site.fleet.client)))
+        self.log_in_all()
     }
 
-    /// Gives a tenant its current password.
-    ///
-    /// # Errors
-    /// If `platform password` fails.
-    pub fn log_in(&self, tenant: &Tenant) -> Result<()> {
-        let password = self
-            .site
-            .provision(&["platform", "password", tenant.name], 0)?
-            .stdout;
-        tenant.configure(self.router_address(), password.trim(), ROOT)
+    fn log_in_all(&self) -> Result<()> {
+        TENANTS
+            .iter()
+            .try_for_each(|account| self.log_in(&self.tenant(account)))
     }
 
     /// Writes `platform.yaml`, and runs `platform apply` with these flags.
@@ -260,91 +289,21 @@ impl Platform {
             .provision(&[&["platform", "apply", "--yes"], flags].concat(), 0)
             .map(drop)
     }
+}
 
-    /// Orders a cluster and binds to it, from `machine`. Returns the cluster's name and the holder of its kubeconfig.
-    ///
-    /// # Errors
-    /// If the order or the binding fails.
-    pub fn order(
-        &self,
-        account: &'static str,
-        plan: &str,
-        machine: &Host,
-    ) -> Result<(String, Person)> {
-        let (site, instance) = (&self.site, account);
-        let (router, ca) = (self.router_address(), site.home.join(ROOT));
-        let tenant = self.tenant(account, machine);
-        self.log_in(&tenant)?;
-        cluster::wait::until_ok("the broker", || {
-            tenant.send(&Request::get("catalog"))?.with_status(200)
-        })?;
-        let name = complete(&tenant, &Request::order(instance, plan, None))?.cluster()?;
-        let binding = format!("{instance}/service_bindings/{instance}-owner");
-        complete(&tenant, &Request::bind(&binding, plan))?;
-        let binding = tenant.send(&Request::fetch(&binding))?;
-        let file = site.home.join(format!("{instance}.kubeconfig"));
-        folder::write_secret(&file, binding.text("/credentials/kubeconfig")?)?;
-        let owner = site.holder_through(
-            (router, ca),
-            instance,
-            file,
-            &[&name],
-            Release::Newer,
-            machine,
-        )?;
-        Ok((name, owner))
-    }
-
-    /// Sends an update of the cluster that an account has ordered, and waits until it has succeeded.
-    ///
-    /// # Errors
-    /// If it fails.
-    pub fn update(&self, account: &'static str, parameters: &Value, machine: &Host) -> Result<()> {
-        complete(
-            &self.tenant(account, machine),
-            &Request::update(account, parameters),
-        )
-        .map(drop)
-    }
-
-    /// An account's client on `machine`.
-    #[must_use]
-    pub fn tenant(&self, account: &'static str, machine: &Host) -> Tenant {
-        Tenant {
-            name: account,
-            broker: format!("broker.{ZONE}:443"),
-            namespace: machine.namespace.clone(),
-            home: self.site.home.clone(),
+impl Drop for Platform {
+    fn drop(&mut self) {
+        if std::thread::panicking() && self.edge().next().is_some() {
+            let log = self.broker_log();
+            let lines = Vec::from_iter(log.lines());
+            let end = &lines[lines.len().saturating_sub(300)..];
+            eprintln!("--- end of the broker's log ---\n{}", end.join("\n"));
         }
     }
 }
 
 fn entry(site: &Site, name: &str) -> Value {
     json!({"name": name, "address": site.host(name).host().v4})
-}
-
-/// Sends a request, and returns its response when the operation has succeeded.
-fn complete(tenant: &Tenant, request: &Request) -> Result<Response> {
-    let response = tenant.send(request)?;
-    if response.status == 201 {
-        return Ok(response);
-    }
-    let accepted = response.with_status(202)?;
-    let poll = request.last_operation(&accepted)?;
-    let last = wait::until(&request.path, PATIENCE, || {
-        std::thread::sleep(4 * super::POLL);
-        match tenant.send(&poll) {
-            Ok(response) if response.body["state"] == "in progress" => None,
-            result => Some(result),
-        }
-    })??;
-    ensure!(
-        last.body["state"] == "succeeded",
-        "{}: {}",
-        request.path,
-        last.body
-    );
-    Ok(accepted)
 }
 
 /// Starts what `provisioner platform` needs from outside: an ACME CA, and a DNS provider with its hook.
@@ -354,7 +313,7 @@ fn complete(tenant: &Tenant, request: &Request) -> Result<Response> {
 pub fn start_ca(site: &Site) -> Result<Pebble> {
     let pebble = Pebble::start_on(
         &site.stranger,
-        &json!({"certificateValidityPeriod": 90 * 86_400}),
+        &json!({"certificateValidityPeriod": 90 * 86_400, "httpPort": 80, "tlsPort": 443}),
     )?;
     fs::copy(pebble.file("ca.pem"), site.home.join("pebble-server.pem"))?;
     fs::copy(pebble.file("root.pem"), site.home.join(ROOT))?;

@@ -1,14 +1,18 @@
 //! A tenant that calls the Open Service Broker API with curl.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::cluster::provisioned::Person;
+use super::{BROKER, ROOT};
+use crate::cluster::provisioned::{PATIENCE, Person};
+use crate::cluster::wait;
 use crate::folder;
-use crate::hosts::namespace::Namespace;
+use crate::hosts::namespace::Host;
 use crate::tool::Tool;
 
 const SERVICE: &str = "gatehouse-kubernetes";
@@ -18,10 +22,12 @@ const SERVICE: &str = "gatehouse-kubernetes";
 pub struct Tenant {
     /// The name of the account and of its tenant.
     pub name: &'static str,
-    /// `HOST:PORT` of the API.
-    pub(super) broker: String,
-    pub(super) namespace: Namespace,
-    pub(super) home: PathBuf,
+    /// The pause between two polls of an operation.
+    pub poll_interval: Duration,
+    /// How long an operation may take.
+    pub timeout: Duration,
+    pub(super) machine: Host,
+    home: PathBuf,
 }
 
 /// A call of the API.
@@ -29,7 +35,7 @@ pub struct Tenant {
 pub struct Request {
     method: &'static str,
     /// Below `/v2/`.
-    pub(super) path: String,
+    path: String,
     query: String,
     body: Option<Value>,
 }
@@ -44,23 +50,26 @@ pub struct Response {
 }
 
 impl Tenant {
-    /// Writes its files for curl, and returns its password.
-    pub(super) fn enrol(&self, broker: IpAddr) -> Result<String> {
-        let password = format!("test-password-of-{}", self.name);
-        self.configure(broker, &password, "ca.pem")?;
-        Ok(password)
+    pub(super) fn new(name: &'static str, machine: &Host, home: &Path) -> Self {
+        Self {
+            name,
+            poll_interval: Duration::from_secs(1),
+            timeout: PATIENCE,
+            machine: machine.clone(),
+            home: home.to_owned(),
+        }
     }
 
     /// Writes its files for curl.
-    pub(super) fn configure(&self, address: IpAddr, password: &str, ca: &str) -> Result<()> {
-        let Self { name, broker, .. } = self;
+    pub(super) fn configure(&self, address: IpAddr, password: &str) -> Result<()> {
+        let name = self.name;
         let login = format!("default login {name} password {password}\n");
         folder::write_secret(&self.home.join(format!("{name}.netrc")), login)?;
         let config = format!(
             r#"netrc-file = {name}.netrc
 header = "X-Broker-API-Version: 2.17"
-cacert = {ca}
-resolve = {broker}:{address}
+cacert = {ROOT}
+resolve = {BROKER}:443:{address}
 no-progress-meter
 write-out = " %{{http_code}}\n"
 "#
@@ -73,15 +82,15 @@ write-out = " %{{http_code}}\n"
     /// # Errors
     /// If the login fails.
     pub fn log_in(&self, person: &Person, address: IpAddr) -> Result<()> {
-        let Self { name, broker, .. } = self;
+        let name = self.name;
         let netrc = std::fs::read_to_string(self.home.join(format!("{name}.netrc")))?;
         folder::write_secret(
             &person.home().join("password"),
             netrc.rsplit(' ').next().unwrap_or_default(),
         )?;
-        person.resolve(broker.split(':').next().unwrap_or_default(), address)?;
+        person.resolve(BROKER, address)?;
         let login = format!(
-            "gatehouse login {broker} --ca ca.pem --account {name} --password-stdin <password"
+            "gatehouse login {BROKER} --ca ca.pem --account {name} --password-stdin <password"
         );
         person.shell(&login).succeed().map(drop)
     }
@@ -100,11 +109,12 @@ write-out = " %{{http_code}}\n"
             curl = curl.args(["-X", request.method]);
         }
         let Request { path, query, .. } = request;
-        curl = curl.args([format!("https://{}/v2/{path}{query}", self.broker)]);
+        curl = curl.args([format!("https://{BROKER}/v2/{path}{query}")]);
         if let Some(body) = &request.body {
             curl = curl.args(["--json", &body.to_string()]);
         }
-        curl.folder(&self.home).namespace(Some(&self.namespace))
+        curl.folder(&self.home)
+            .namespace(Some(&self.machine.namespace))
     }
 
     /// Sends a request.
@@ -116,8 +126,57 @@ write-out = " %{{http_code}}\n"
         let (body, status) = output.rsplit_once(' ').context("curl printed no status")?;
         Ok(Response {
             status: status.trim().parse()?,
-            body: serde_json::from_str(body).context("the response is not JSON")?,
+            body: serde_json::from_str(body)
+                .with_context(|| format!("the response is not JSON: {output}"))?,
         })
+    }
+
+    /// Sends a request, and waits until its operation has succeeded. Returns the first response.
+    ///
+    /// # Errors
+    /// If the request is not accepted, or its operation fails.
+    pub fn complete(&self, request: &Request) -> Result<Response> {
+        let response = self.send(request)?;
+        // A quick bind or unbind has no operation.
+        if matches!(response.status, 200 | 201) {
+            return Ok(response);
+        }
+        let accepted = response.with_status(202)?;
+        self.follow(&request.last_operation(&accepted)?, |_| {})?;
+        Ok(accepted)
+    }
+
+    /// Repeats a [`Request::last_operation`] until the operation has succeeded, and reports each new description.
+    ///
+    /// # Errors
+    /// If the operation fails or times out.
+    pub fn follow(&self, poll: &Request, mut report: impl FnMut(&str)) -> Result<()> {
+        let began = Instant::now();
+        let mut reported = String::new();
+        loop {
+            thread::sleep(self.poll_interval);
+            let response = self.send(poll)?;
+            // An unbind ends with this status.
+            if response.status == 410 {
+                return Ok(());
+            }
+            let response = response.with_status(200)?;
+            let description = response.text("/description")?;
+            if description != reported {
+                report(description);
+                description.clone_into(&mut reported);
+            }
+            match response.text("/state")? {
+                "succeeded" => return Ok(()),
+                "in progress" if began.elapsed() < self.timeout => {}
+                state => bail!("{} is {state}: {description}", poll.path),
+            }
+        }
+    }
+
+    pub(super) fn wait_for_broker(&self) -> Result<()> {
+        let catalog = Request::get("catalog");
+        wait::until_ok("the broker", || self.send(&catalog)?.with_status(200)).map(drop)
     }
 }
 
