@@ -88,7 +88,7 @@ jobs:
           target/debug/provisioner bundle create --kubernetes ${{ matrix.kubernetes }} --with linkerd=default --output target/official.tar
           echo "GATEHOUSE_TEST_BUNDLE=$PWD/target/official.tar" >>"$GITHUB_ENV"
       - run: ./x test clusters
-      - run: ./x test long single addons verify restored gateway
+      - run: ./x test long single cluster::addons cluster::ingress restored
 
   # The test hosts are x86-64, so only the unit tests and the downloads are covered.
   arm64:

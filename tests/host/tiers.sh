@@ -187,7 +187,7 @@ drills_tier() {
     use_release_build
     [ "$names" = "$known" ] || { run_tests "$(modules drills $names)" --no-fail-fast --test drills; return; }
     collect_results
-    run_tests "$(modules long changes) + $(modules drills $names)" --no-fail-fast --test long --test drills
+    run_tests "$(modules long cluster::changes) + $(modules drills $names)" --no-fail-fast --test long --test drills
     stage page provisioner_page
 }
 

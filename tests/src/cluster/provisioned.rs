@@ -272,9 +272,23 @@ impl Site {
     /// As [`Site::edit_cluster`].
     pub fn remove_hosts(&self, names: &[&str]) -> Result<()> {
         names.iter().try_for_each(|name| {
-            let address = self.host(name).host().v4;
-            self.edit_cluster(&format!("  - {{name: {name}, address: {address}}}\n"), "")
+            let text = std::fs::read_to_string(self.home.join("cluster.yaml"))?;
+            let start = format!("  - {{name: {name}, ");
+            let entry = text.lines().find(|line| line.starts_with(&start));
+            let entry = entry.with_context(|| format!("no host {name} in {text}"))?;
+            self.edit_cluster(&format!("{entry}\n"), "")
         })
+    }
+
+    /// Names another bundle with the same Kubernetes in `cluster.yaml`.
+    ///
+    /// # Errors
+    /// As [`Site::edit_cluster`].
+    pub fn switch_bundle(&mut self, bundle: &Path) -> Result<()> {
+        let old = serde_json::to_string(&self.bundle)?;
+        self.edit_cluster(&old, &serde_json::to_string(bundle)?)?;
+        bundle.clone_into(&mut self.bundle);
+        Ok(())
     }
 
     /// Gives a host one more address, at which it can be reached by SSH as well.

@@ -5,7 +5,7 @@ use harness::cluster::provisioned::platform::{CLUSTERED, Platform, Request};
 use harness::cluster::provisioned::shop;
 use serde_json::json;
 
-use crate::patches::{BROKEN_RUNC, is_broken};
+use crate::operations::patches::{BROKEN_RUNC, is_broken};
 
 const POOL: [&str; 6] = ["h1", "h2", "h3", "h4", "h5", "h6"];
 

@@ -143,7 +143,7 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
             thread::sleep(Duration::from_secs(20));
         })
         .unwrap();
-    crate::isolation::guards_follow_the_routers_despite(&site, "m2");
+    crate::operations::isolation::guards_follow_the_routers_despite(&site, "m2");
     host.boot().unwrap();
     site.hosts.push(host);
     wait::until_ok("the cluster to be healthy", || {
@@ -204,5 +204,6 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     }
     let kept = person.kubectl(&["get", "configmaps", "-o", "name"]);
     assert!(kept.unwrap().contains("configmap/grows-0"));
+    site.verify().unwrap();
     site.provision(&["destroy", "--yes"], 0).unwrap();
 }

@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
-mod addons;
-mod admission;
 mod boots;
 mod broker;
 mod broker_kills;
@@ -11,10 +9,9 @@ mod broker_master;
 mod broker_upgrade;
 mod broker_volumes;
 mod bundle_official;
-mod certificates;
-mod changes;
 mod checkov;
 mod chromium;
+mod cluster;
 mod console;
 mod database;
 mod day;
@@ -24,9 +21,7 @@ mod docker;
 mod etcd;
 mod fleet_page;
 mod floods;
-mod gateway;
 mod grows;
-mod isolation;
 mod killed;
 mod library;
 mod load_balancers;
@@ -35,38 +30,32 @@ mod migrations;
 mod mixes;
 mod monitoring;
 mod mutants;
-mod mutual_tls;
-mod network_policy;
 mod nft_floods;
 mod official;
+mod operations;
 mod packages;
 mod passthrough;
-mod patches;
 mod platform;
 mod playground;
 mod postgres;
 mod pressure;
 mod private_site;
 mod registry_drills;
-mod repairs;
 mod restored;
 mod schemathesis;
 mod self_service;
 mod simulation;
 mod single;
-mod snapshots;
 mod status_page;
 mod storm;
 mod takeover;
 mod tenant_pages;
 mod tutorial;
-mod verify;
-mod volumes;
 mod walkthrough;
 
 use std::time::Duration;
 
-use harness::cluster::provisioned::Site;
+use harness::cluster::provisioned::{Person, Site};
 
 /// Runs a script on a host, and returns its output. It must succeed.
 fn shell(site: &Site, host: &str, script: &str) -> String {
@@ -80,6 +69,11 @@ fn provision(site: &Site, command: &str, code: i32) -> String {
         .provision(&Vec::from_iter(command.split(' ')), code)
         .unwrap();
     output.stdout + &output.stderr
+}
+
+/// Runs kubectl with these words, and returns its standard output.
+fn kubectl(person: &Person, line: &str) -> anyhow::Result<String> {
+    person.kubectl(&Vec::from_iter(line.split(' ')))
 }
 
 /// Kills the provisioner as soon as it prints `text`.

@@ -10,8 +10,9 @@ use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
 use harness::guard::knock;
 
-use crate::changes::change_addresses;
-use crate::isolation::{are_requests_readable, run, serves};
+use crate::operations::changes::change_addresses;
+use crate::operations::isolation::{are_requests_readable, serves};
+use crate::provision;
 
 const HOSTS: [&str; 4] = ["m1", "w1", "w2", "w3"];
 /// Names the directory with the release's binaries. `./x test long migrations` builds one.
@@ -44,7 +45,7 @@ fn migrate(site: &mut Site, person: &Person) {
         site.neighbour_reaches("m1", "shop", "w1").unwrap(),
         ["NodePort"]
     );
-    let status = run(site, "status", 0);
+    let status = provision(site, "status", 0);
     let audited = format!(
         "w1 would drop tcp {} from {}",
         Site::NODE_PORT,
@@ -78,14 +79,14 @@ fn migrate(site: &mut Site, person: &Person) {
     );
     assert!(!are_requests_readable(site, person));
 
-    assert!(run(site, "status", 0).contains("NetworkPolicies are not enforced"));
+    assert!(provision(site, "status", 0).contains("NetworkPolicies are not enforced"));
     apply_without_loss(
         site,
         person,
         "enforce-policies",
         "networks: {policies: true}\n",
     );
-    let status = run(site, "status", 0);
+    let status = provision(site, "status", 0);
     let mut notices = status.lines().filter(|it| it.starts_with("notice"));
     assert!(
         notices.all(|it| it.contains(" fix") || it.contains("replaced binaries")),
@@ -118,7 +119,7 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
     // The old bundle stays usable.
     site.program = None;
     site.apply().unwrap();
-    assert!(run(&site, "status", 0).contains("too old for default deny"));
+    assert!(provision(&site, "status", 0).contains("too old for default deny"));
     fs::remove_dir_all(&site.bundle).unwrap();
     site.bundle = bundle.folder().to_owned();
     migrate(&mut site, &person);
@@ -144,19 +145,19 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
     serves(&site, &person);
 
     eprintln!("CA rotation");
-    run(&site, "certs rotate-ca --yes", 0);
-    run(&site, "certs rotate-ca --finish --yes", 0);
+    provision(&site, "certs rotate-ca --yes", 0);
+    provision(&site, "certs rotate-ca --finish --yes", 0);
     serves(&site, &person);
 
     eprintln!("restore");
     site.make_backup_key().unwrap();
-    run(
+    provision(
         &site,
         "backup create --recipients backup.pub --output a.backup",
         0,
     );
-    run(&site, "restore a.backup --identity backup.key --yes", 0);
+    provision(&site, "restore a.backup --identity backup.key --yes", 0);
     serves(&site, &person);
     checks.run(|| assert!(!are_requests_readable(&site, &person)));
-    checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
+    checks.run(|| site.verify().unwrap());
 }

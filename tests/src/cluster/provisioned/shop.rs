@@ -91,6 +91,16 @@ impl Site {
         Ok(failed)
     }
 
+    /// Checks new pods with `provisioner verify`.
+    ///
+    /// # Errors
+    /// With each check that failed.
+    pub fn verify(&self) -> Result<()> {
+        let failed = self.failed_checks()?;
+        ensure!(failed.is_empty(), "verify failed: {failed:#?}");
+        Ok(())
+    }
+
     /// Insists that nothing has to be done, and that all is well.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use harness::tool::Tool;
 use serde_json::json;
 
 use super::{ACME, Day};
-use crate::isolation::are_requests_readable_on;
+use crate::operations::isolation::are_requests_readable_on;
 use crate::{etcd, shell};
 
 const CHECKS: &[fn(&GuardedCluster<'_>)] = &[

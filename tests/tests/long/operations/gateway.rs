@@ -1,4 +1,4 @@
-//! The Gateway API through the router, with the real Traefik and helm, beside an Ingress. Needs root.
+//! The Gateway API through the router, with the real Traefik and helm, beside an Ingress.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,29 +8,23 @@ use anyhow::ensure;
 use harness::checks::Checks;
 use harness::clients::http1::TlsClient;
 use harness::clients::websocket;
-use harness::cluster::bundle::Bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::{self, Parts};
-use harness::cluster::provisioned::{ClusterPlan, Person, Site, objects, shop};
+use harness::cluster::provisioned::{Person, Site, objects, shop};
 use harness::cluster::wait;
 use serde_json::json;
 
-use crate::admission::kubectl;
+use super::{SharedCluster, WORKERS};
+use crate::kubectl;
+
+pub(crate) const SETTINGS: &str = "gateway: false\n";
 
 const BLOG: &str = "blog-apps-acme-7.k8s.example.org";
 const PAGE: &str = "https://blog-apps-acme-7.k8s.example.org/";
 
-#[test]
-fn routes_are_served_beside_ingresses() {
-    let bundle = Bundle::with_gateway().unwrap();
-    let site = Site::start("gateway", &["m1", "w1"], bundle.folder()).unwrap();
-    let plan = ClusterPlan {
-        more: "gateway: false\n".to_owned(),
-        ..ClusterPlan::new(1, 1)
-    };
-    site.write_cluster(&plan).unwrap();
-    site.apply().unwrap();
-    let person = site.open_shop("acme-7", &["w1"]).unwrap();
+/// Switches the gateway on, to another controller, and off again. The bundle must have Traefik.
+pub(crate) fn serve_routes(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
     let switch = |old: &str, new: &str| {
         site.edit_cluster(&format!("gateway: {old}"), &format!("gateway: {new}"))
             .unwrap();
@@ -42,33 +36,37 @@ fn routes_are_served_beside_ingresses() {
         site.settled().unwrap();
     };
     switch("false", "true");
-    install_a_chart(&site, &person);
+    install_a_chart(site, person);
 
     let mut checks = Checks::default();
-    checks.run(|| the_application_sees_its_client(&site, &person));
-    checks.run(|| streams_work(&site, &person));
-    checks.run(|| traefik_is_replaced_without_a_failed_request(&person));
-    checks.run(|| a_deleted_gateway_is_restored(&site, &person));
-    checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
+    checks.run(|| the_application_sees_its_client(site, person));
+    checks.run(|| streams_work(site, person));
+    checks.run(|| traefik_is_replaced_without_a_failed_request(person));
+    checks.run(|| a_deleted_gateway_is_restored(site, person));
+    checks.run(|| site.verify().unwrap());
 
     // Any HTTP server can stand for the tenant's own controller.
     switch("true", "default/shop:80");
-    expect(&person, PAGE, |it| {
+    expect(person, PAGE, |it| {
         it.starts_with("shop-") && it.ends_with(" 200")
     });
     assert_eq!(
-        kubectl(&person, "get deployments -n gateway-system -o name").unwrap(),
+        kubectl(person, "get deployments -n gateway-system -o name").unwrap(),
         ""
     );
-    assert_ne!(kubectl(&person, "get httproutes -o name").unwrap(), "");
+    assert_ne!(kubectl(person, "get httproutes -o name").unwrap(), "");
     switch("default/shop:80", "false");
-    expect(&person, PAGE, |it| it.ends_with(" 404"));
+    expect(person, PAGE, |it| it.ends_with(" 404"));
+    kubectl(person, "delete deployments,services blog chat").unwrap();
 }
 
 fn expect(person: &Person, url: &str, is_right: impl Fn(&str) -> bool) {
     wait::until_ok(url, || {
-        let response = person.get(url)?;
-        ensure!(is_right(&response), "{response}");
+        // The router asks the workers in turn.
+        for _ in 0..6 {
+            let response = person.get(url)?;
+            ensure!(is_right(&response), "{response}");
+        }
         Ok(())
     })
     .unwrap();
@@ -144,7 +142,7 @@ fn streams_work(site: &Site, person: &Person) {
             "/shop",
         )
         .unwrap();
-    site.load(&image, "containerd", &["w1"]).unwrap();
+    site.load(&image, "containerd", &WORKERS).unwrap();
     let pod = json!({"containers": [{"name": "chat", "image": image.name()}]});
     let route = |kind: &str, rule: serde_json::Value| {
         let spec = json!({

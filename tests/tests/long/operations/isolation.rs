@@ -1,26 +1,17 @@
 //! A cluster's firewall and tunnels survive an operator's mistakes and faults of its hosts. `day::short` checks what they keep
-//! out. Needs root.
+//! out.
 
 use std::net::SocketAddr;
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
+use harness::cluster::provisioned::{Person, Site, shop};
 use harness::cluster::wait;
 use harness::guard::knock;
 
-use crate::shell;
+use super::{HOSTS, SharedCluster};
+use crate::{provision, shell};
 
-const HOSTS: [&str; 3] = ["m1", "w1", "w2"];
 const SECRET: &str = "a-secret-in-a-request";
-
-/// Runs the provisioner, insists on the exit code, and returns all its output.
-pub(crate) fn run(site: &Site, line: &str, status: i32) -> String {
-    let output = site
-        .provision(&Vec::from_iter(line.split(' ')), status)
-        .unwrap();
-    output.stdout + &output.stderr
-}
 
 /// Waits until the cluster is healthy and the shop responds.
 pub(crate) fn serves(site: &Site, person: &Person) {
@@ -96,7 +87,7 @@ fn a_lockout_is_refused_or_rolled_back(site: &Site) {
     let [listed, wrong] = [site.fleet.client.v4, site.stranger.v4];
     let [listed_line, wrong_line] = [listed, wrong].map(|it| format!("ssh_from: [{it}]"));
     site.edit_cluster(&listed_line, &wrong_line).unwrap();
-    assert!(run(site, "apply --yes", 1).contains(&format!("comes from {listed}")));
+    assert!(provision(site, "apply --yes", 1).contains(&format!("comes from {listed}")));
     site.edit_cluster(&wrong_line, &listed_line).unwrap();
 
     let edit = format!(
@@ -111,7 +102,7 @@ fn a_lockout_is_refused_or_rolled_back(site: &Site) {
     };
     assert!(is_locked_out());
     wait::until_true("the rollback", || !is_locked_out()).unwrap();
-    assert!(run(site, "status", 1).contains("rolled back"));
+    assert!(provision(site, "status", 1).contains("rolled back"));
     site.apply().unwrap();
 }
 
@@ -119,10 +110,10 @@ fn a_mistyped_router_address_changes_nothing(site: &Site) {
     let router = site.fleet.routers[0].host.v4;
     let [right, wrong] = [router, site.stranger.v4].map(|it| format!("\"{it}\""));
     site.edit_cluster(&right, &wrong).unwrap();
-    let text = run(site, "apply --yes", 1);
+    let text = provision(site, "apply --yes", 1);
     assert!(text.contains(&format!("connects from {router}")), "{text}");
     site.edit_cluster(&wrong, &right).unwrap();
-    run(site, "plan", 0);
+    provision(site, "plan", 0);
 }
 
 /// Adds a router and removes it again, while this master blocks `apply`.
@@ -131,7 +122,7 @@ pub(crate) fn guards_follow_the_routers_despite(site: &Site, master: &str) {
     let both = format!("{router}, \"{}\"", site.stranger.v4);
     for (old, new) in [(&router, &both), (&both, &router)] {
         site.edit_cluster(old, new).unwrap();
-        let text = run(site, "apply --yes", 1);
+        let text = provision(site, "apply --yes", 1);
         assert!(
             text.contains(master) && text.contains("Only the peer lists"),
             "{text}"
@@ -173,7 +164,7 @@ fn tunnels_are_repaired(site: &Site, person: &Person) {
         "w2",
         "rm /var/lib/gatehouse-wireguard/private.key; systemctl restart gatehouse-wireguard",
     );
-    assert!(run(site, "status", 1).contains("peers and keys is stale"));
+    assert!(provision(site, "status", 1).contains("peers and keys is stale"));
     site.apply().unwrap();
     serves(site, person);
 }
@@ -190,7 +181,7 @@ fn a_sick_worker_gets_a_new_router(site: &Site) {
     // Without it, the worker fails a preflight check.
     shell(site, "w2", "mv /usr/bin/wireguard-go /root");
     site.edit_cluster(&router, &both).unwrap();
-    assert!(run(site, "apply --yes", 1).contains("w2 is skipped"));
+    assert!(provision(site, "apply --yes", 1).contains("w2 is skipped"));
     assert!(is_admitted());
     shell(
         site,
@@ -198,10 +189,10 @@ fn a_sick_worker_gets_a_new_router(site: &Site) {
         "mv /root/wireguard-go /usr/bin; systemctl stop ssh",
     );
     site.edit_cluster(&both, &router).unwrap();
-    run(site, "apply --yes", 1);
+    provision(site, "apply --yes", 1);
     shell(site, "w2", "systemctl start ssh");
     assert_eq!(
-        run(site, "status", 1)
+        provision(site, "status", 1)
             .matches("list of nodes and routers is stale")
             .count(),
         1
@@ -210,52 +201,45 @@ fn a_sick_worker_gets_a_new_router(site: &Site) {
     assert!(!is_admitted());
 }
 
-#[test]
-fn mistakes_and_faults_leave_peer_lists_and_tunnels_intact() {
-    let bundle = Bundle::current().unwrap();
-    let site = Site::start("isolation", &HOSTS, bundle.folder()).unwrap();
+/// Prepares the bare hosts, and returns the lines of `cluster.yaml` that the operations start from.
+pub(crate) fn prepare(site: &Site) -> String {
     for host in HOSTS {
         site.install_wireguard_go(host).unwrap();
     }
     // As hardening guides set it.
-    shell(&site, "w1", "sysctl -w net.ipv4.conf.all.rp_filter=1");
-    site.make_backup_key().unwrap();
-    let before = site.traces("w1").unwrap();
+    shell(site, "w1", "sysctl -w net.ipv4.conf.all.rp_filter=1");
     let operator = site.fleet.client.v4;
-    let more = format!(
+    format!(
         "networks: {{}}\nbackup: {{recipients: backup.pub}}\nfirewall: {{ssh_from: [{operator}]}}\n"
-    );
-    site.write_cluster(&ClusterPlan {
-        more,
-        ..ClusterPlan::new(1, 2)
-    })
-    .unwrap();
-    eprintln!("{}", site.apply().unwrap());
-    site.settled().unwrap();
-    let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
+    )
+}
 
+/// Mutual TLS must be on.
+pub(crate) fn keep_peer_lists(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
     let mut checks = Checks::default();
-    checks.run(|| a_router_without_a_broker_reaches_only_the_routed_port(&site));
-    checks.run(|| a_mistyped_router_address_changes_nothing(&site));
-    checks.run(|| a_master_that_blocks_apply_holds_back_no_peer_list(&site));
-    checks.run(|| assert!(!are_requests_readable(&site, &person)));
-    checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
-    checks.run(|| masters_get_only_the_public_backup_key(&site));
-    checks.run(|| a_lockout_is_refused_or_rolled_back(&site));
-    checks.run(|| a_sick_worker_gets_a_new_router(&site));
+    checks.run(|| a_router_without_a_broker_reaches_only_the_routed_port(site));
+    checks.run(|| a_mistyped_router_address_changes_nothing(site));
+    checks.run(|| a_master_that_blocks_apply_holds_back_no_peer_list(site));
+    checks.run(|| assert!(!are_requests_readable(site, person)));
+    checks.run(|| masters_get_only_the_public_backup_key(site));
+    checks.run(|| a_lockout_is_refused_or_rolled_back(site));
+    checks.run(|| a_sick_worker_gets_a_new_router(site));
+}
 
+pub(crate) fn switch_and_repair_tunnels(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
+    let mut checks = Checks::default();
     site.edit_cluster("networks: {}", "networks: {wireguard: false}")
         .unwrap();
     let noticed = person.meanwhile("switch-wireguard-off", &shop("acme-7"), || {
         drop(site.apply().unwrap())
     });
     assert_eq!(noticed.unwrap().unanswered, [""; 0]);
-    checks.run(|| assert!(are_requests_readable(&site, &person)));
+    checks.run(|| assert!(are_requests_readable(site, person)));
     site.edit_cluster("wireguard: false", "wireguard: true")
         .unwrap();
     site.apply().unwrap();
 
-    checks.run(|| tunnels_are_repaired(&site, &person));
-    run(&site, "reset w1 --yes", 0);
-    site.is_as_before("w1", &before).unwrap();
+    checks.run(|| tunnels_are_repaired(site, person));
 }

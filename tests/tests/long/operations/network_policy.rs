@@ -1,25 +1,18 @@
-//! NetworkPolicies on a cluster: switching them on and off, new pods, outages and a reboot. Needs root.
+//! NetworkPolicies on a cluster: switching them on and off, new pods, outages and a reboot.
 
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::shop;
-use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::cluster::provisioned::{Site, shop};
 use harness::cluster::wait;
 use serde_json::json;
 
-use crate::admission::kubectl;
-use crate::{provision, shell};
+use super::SharedCluster;
+use crate::{kubectl, provision, shell};
 
-#[test]
-fn policies_hold_from_a_pods_first_packet_and_through_outages() {
-    let bundle = Bundle::current().unwrap();
-    let mut site = Site::start("policies", &["m1", "w1", "w2"], bundle.folder()).unwrap();
-    site.write_cluster(&ClusterPlan {
-        more: "networks: {policies: false}\n".into(),
-        ..ClusterPlan::new(1, 2)
-    })
-    .unwrap();
-    site.apply().unwrap();
-    let person = &site.open_shop("acme-7", &["w1", "w2"]).unwrap();
+pub(crate) const SETTINGS: &str = "networks: {policies: false}\n";
+
+/// Switches enforcement on. It holds from a pod's first packet. Only the pod `db` stays isolated afterwards.
+pub(crate) fn hold_through_outages(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = cluster;
+    let person = &*person;
     let policy = |namespace: &str, name: &str, spec| {
         let object = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": namespace, "name": name}, "spec": spec});
         person
@@ -54,25 +47,25 @@ fn policies_hold_from_a_pods_first_packet_and_through_outages() {
         json!({"podSelector": {"matchLabels": {"run": "db"}}}),
     );
     let (db, web) = (start("db"), start("web"));
-    assert!(is_open(&site, &db));
+    assert!(is_open(site, &db));
 
     // A cluster keeps its setting until the file has another.
     site.edit_cluster("{policies: false}", "{ }").unwrap();
     site.settled().unwrap();
     site.edit_cluster("{ }", "{policies: true}").unwrap();
     let noticed = person.meanwhile("on", &shop("acme-7"), || {
-        let output = provision(&site, "apply --yes", 0);
+        let output = provision(site, "apply --yes", 0);
         assert!(
             output.contains("default/closed, ingress-nginx/deny, kube-system/deny"),
             "{output}"
         );
     });
     assert_eq!(noticed.unwrap().failed, [""; 0]);
-    assert!(!is_open(&site, &db) && is_open(&site, &web));
-    provision(&site, "status", 0);
-    assert_eq!(site.failed_checks().unwrap(), [].into());
+    assert!(!is_open(site, &db) && is_open(site, &web));
+    provision(site, "status", 0);
+    site.verify().unwrap();
     let explanation = shell(
-        &site,
+        site,
         "w2",
         "/opt/gatehouse/bin/nodeguard explain default/web default/db 80",
     );
@@ -89,25 +82,36 @@ fn policies_hold_from_a_pods_first_packet_and_through_outages() {
         .unwrap();
     wait::until_true("the hook", || !address("hook").is_empty()).unwrap();
 
-    shell(&site, "w1", "systemctl stop nodeguard-pods");
+    shell(site, "w1", "systemctl stop nodeguard-pods");
     let new = start("new");
-    assert!(!is_open(&site, &new) && !is_open(&site, &db) && is_open(&site, &web));
-    assert!(provision(&site, "status", 1).contains("network-policy is inactive"));
-    shell(&site, "m1", "systemctl stop kube-apiserver");
-    shell(&site, "w1", "systemctl start nodeguard-pods");
-    assert!(!is_open(&site, &new) && !is_open(&site, &db) && is_open(&site, &web));
-    shell(&site, "m1", "systemctl start kube-apiserver");
-    wait::until_true("the new pod", || is_open(&site, &new)).unwrap();
+    assert!(!is_open(site, &new) && !is_open(site, &db) && is_open(site, &web));
+    assert!(provision(site, "status", 1).contains("network-policy is inactive"));
+    shell(site, "m1", "systemctl stop kube-apiserver");
+    shell(site, "w1", "systemctl start nodeguard-pods");
+    assert!(!is_open(site, &new) && !is_open(site, &db) && is_open(site, &web));
+    shell(site, "m1", "systemctl start kube-apiserver");
+    wait::until_true("the new pod", || is_open(site, &new)).unwrap();
 
     site.host_mut("w1").reboot().unwrap();
-    wait::until_true("the pods", || is_open(&site, &address("web"))).unwrap();
+    wait::until_true("the pods", || is_open(site, &address("web"))).unwrap();
     let db = person.in_pod("db", "hostname -i").unwrap();
-    assert!(!is_open(&site, &db));
+    assert!(!is_open(site, &db));
+    kubectl(person, "delete pods hook new web --wait=false").unwrap();
+    for namespace in ["kube-system", "ingress-nginx"] {
+        kubectl(person, &format!("delete networkpolicy deny -n {namespace}")).unwrap();
+    }
+    wait::until_ok("a healthy cluster", || site.settled()).unwrap();
+}
 
+/// Opens the pod that [`hold_through_outages`] has left isolated.
+pub(crate) fn switch_off(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
+    let db = person.in_pod("db", "hostname -i").unwrap();
+    assert!(!is_open(site, &db));
     site.edit_cluster("policies: true", "policies: false")
         .unwrap();
     site.apply().unwrap();
-    assert!(is_open(&site, &db));
+    assert!(is_open(site, &db));
     site.settled().unwrap();
 }
 

@@ -1,4 +1,4 @@
-//! A cluster gets other versions, hosts of another size and other addresses while people use it. Needs root.
+//! A cluster gets other versions, hosts of another size and other addresses while people use it.
 
 #![allow(
     clippy::print_stdout,
@@ -10,10 +10,11 @@ use std::net::IpAddr;
 
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
-use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::objects::ledger;
 use harness::cluster::provisioned::{ClusterPlan, Person, RESIZE, Site, shop};
 use harness::cluster::wait;
+
+use super::{CLUSTER, SharedCluster};
 
 fn plan() -> ClusterPlan {
     ClusterPlan {
@@ -67,23 +68,21 @@ pub(crate) fn change_addresses(
     moves.map(|(_, _, new)| new)
 }
 
-#[test]
-fn versions_sizes_and_addresses_change_while_people_use_it() {
-    let (old, new) = (
-        Bundle::of(Kubernetes::Previous, Release::Stable).unwrap(),
-        Bundle::current().unwrap(),
-    );
-    let mut site = Site::start("changes", &["m1", "w1", "w2"], old.folder()).unwrap();
+/// Creates the cluster from a bundle whose etcd only an existing cluster may have.
+pub(crate) fn create_with_an_old_etcd(site: Site) -> SharedCluster {
     site.write_cluster(&plan()).unwrap();
-    site.make_backup_key().unwrap();
     site.edit_cluster("{name: w2,", "{name: w2, size: medium,")
         .unwrap();
     let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
     assert!(refused.contains("cannot restore backups"), "{refused}");
     site.inherit_etcd(&["m1"]).unwrap();
-    apply(&site);
-    let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
-    let shop = shop("acme-7");
+    SharedCluster::create_from_file(site)
+}
+
+/// Writes to a static volume on w2, and then upgrades to the current bundle.
+pub(crate) fn upgrade(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = cluster;
+    let shop = shop(CLUSTER);
     person
         .kubectl_with(&["apply", "-f", "-"], &ledger("ledger", "w2"))
         .unwrap();
@@ -101,7 +100,8 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     .unwrap();
 
     // Another etcd, and another Kubernetes.
-    new.folder().clone_into(&mut site.bundle);
+    let current = Bundle::current().unwrap();
+    current.folder().clone_into(&mut site.bundle);
     site.write_cluster(&plan()).unwrap();
     site.edit_cluster("{name: w2,", "{name: w2, size: medium,")
         .unwrap();
@@ -110,10 +110,10 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
         assert!(planned.contains(step), "{planned}");
     }
     person
-        .meanwhile("upgrade-of-a-single-master", &shop, || apply(&site))
+        .meanwhile("upgrade-of-a-single-master", &shop, || apply(site))
         .unwrap();
     site.settled().unwrap();
-    is_kept(&person);
+    is_kept(person);
 
     let mut checks = Checks::default();
     // The way back is what was kept before.
@@ -136,8 +136,11 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
         let taken = site.verify_backups_on("m1", "/var/backups/gatehouse");
         assert!(taken.unwrap() >= 2);
     });
+}
 
-    // A worker of another size.
+pub(crate) fn resize(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = cluster;
+    let shop = shop(CLUSTER);
     site.edit_cluster("size: medium, ", "").unwrap();
     // Nobody tells Services for a while which pods have gone.
     let restart = ["systemctl", "restart", "kube-controller-manager.service"];
@@ -148,7 +151,7 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
         })
         .unwrap();
     site.settled().unwrap();
-    is_kept(&person);
+    is_kept(person);
     // Without its host it would move.
     let file = site.home.join("cluster.yaml");
     let before = fs::read(&file).unwrap();
@@ -156,11 +159,15 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     let planned = site.provision(&["plan"], 2).unwrap().stdout;
     assert!(planned.contains("move default/data-ledger-0"), "{planned}");
     fs::write(&file, before).unwrap();
+}
 
-    // Other addresses for a master and a worker.
-    let [_, worker] = change_addresses(&site, ["m1", "w1"], || {
+/// Moves m1 and w1.
+pub(crate) fn move_to_new_addresses(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
+    let shop = shop(CLUSTER);
+    let [_, worker] = change_addresses(site, ["m1", "w1"], || {
         person
-            .meanwhile("change-host-addresses", &shop, || apply(&site))
+            .meanwhile("change-host-addresses", &shop, || apply(site))
             .unwrap();
         let planned = site.provision(&["plan"], 0).unwrap().stderr;
         assert!(planned.contains("remove that address"), "{planned}");
@@ -172,5 +179,4 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     site.settled().unwrap();
     let nodes = site.kubectl("m1", &["get", "nodes", "-o", "wide"]).unwrap();
     assert!(nodes.contains(&worker.to_string()), "{nodes}");
-    site.provision(&["destroy", "--yes"], 0).unwrap();
 }

@@ -1,32 +1,31 @@
-//! Restore points, live moves and repairs of volumes with snapshots. Needs root.
+//! Restore points, live moves and repairs of volumes with snapshots.
 
 use std::fs;
 use std::time::Duration;
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::stateful;
 use harness::cluster::wait;
 use harness::tool::Tool;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::volumes::Cluster;
+use super::SharedCluster;
 use crate::{provision, shell};
+
+pub(crate) const SETTINGS: &str = "volume_backups: {quota: 10GiB}\n";
 
 const BACK_UP: &str = "backup create --recipients backup.pub --directory backups";
 const POINT: &str = "volume backup --directory backups";
 const STORAGE: &str = "/var/lib/gatehouse-storage";
 
-#[test]
-fn a_database_on_two_claims_is_intact_after_twenty_restores() {
+/// The database has two claims, runs on w2, and is intact after each restore.
+pub(crate) fn restore_a_database_twenty_times(cluster: &mut SharedCluster) {
     const START: &str = "[ -d /data/pg ] || { initdb -kU postgres -X /wal/pg /data/new && mv /data/new /data/pg; }
         chmod 700 /data/pg; rm -f /data/pg/postmaster.pid; exec postgres -D /data/pg -k /tmp -c jit=off -B 2MB";
     const SUMS: &str = "psql -At -c 'select sum(abalance) from pgbench_accounts' -c 'select sum(bbalance) from pgbench_branches' \
         -c 'select sum(delta) from pgbench_history'";
-    let bundle = Bundle::current().unwrap();
-    let cluster = Cluster::start(&bundle, "");
-    cluster.site.load_postgres(&["w1", "w2"]).unwrap();
+    cluster.site.load_postgres(&["w2"]).unwrap();
     let mut set: Value = serde_json::from_str(&stateful("db", "postgres", "300Mi")).unwrap();
     let claims = &mut set["spec"]["volumeClaimTemplates"];
     *claims = json!([claims[0], {"metadata": {"name": "wal"}, "spec": claims[0]["spec"]}]);
@@ -68,10 +67,9 @@ fn a_database_on_two_claims_is_intact_after_twenty_restores() {
     assert_eq!(seen.len(), 20);
 }
 
-#[test]
-fn volumes_keep_working_and_keep_being_backed_up() {
-    let bundle = Bundle::current().unwrap();
-    let cluster = Cluster::start(&bundle, "volume_backups: {quota: 10GiB}\n");
+/// Removes w2.
+pub(crate) fn fill_damage_and_move(cluster: &mut SharedCluster) {
+    let cluster = &*cluster;
     shell(
         &cluster.site,
         "w1",
@@ -86,21 +84,21 @@ fn volumes_keep_working_and_keep_being_backed_up() {
     provision(&cluster.site, BACK_UP, 0);
 
     let mut checks = Checks::default();
-    checks.run(|| it_is_filled_emptied_and_filled_again(&cluster));
-    checks.run(|| a_scattered_change_stores_little(&cluster));
-    checks.run(|| a_full_worker_gives_up_snapshots_and_no_data(&cluster));
-    checks.run(|| a_frozen_and_a_read_only_volume_recover(&cluster));
-    checks.run(|| an_earlier_point_is_restored_beside_the_original(&cluster));
-    checks.run(|| a_damaged_point_gives_way_to_the_one_before(&cluster));
-    checks.run(|| a_damaged_file_system_is_not_backed_up(&cluster));
-    checks.run(|| the_quota_spares_the_data_that_a_restore_replaced(&cluster));
-    checks.run(|| a_move_resumes_while_the_pod_runs(&cluster));
-    checks.run(|| a_class_has_no_backups(&cluster));
-    checks.run(|| a_volume_without_snapshots_is_backed_up_and_converted(&cluster));
-    checks.run(|| a_broken_workers_data_is_moved_and_not_restored(&cluster));
+    checks.run(|| it_is_filled_emptied_and_filled_again(cluster));
+    checks.run(|| a_scattered_change_stores_little(cluster));
+    checks.run(|| a_full_worker_gives_up_snapshots_and_no_data(cluster));
+    checks.run(|| a_frozen_and_a_read_only_volume_recover(cluster));
+    checks.run(|| an_earlier_point_is_restored_beside_the_original(cluster));
+    checks.run(|| a_damaged_point_gives_way_to_the_one_before(cluster));
+    checks.run(|| a_damaged_file_system_is_not_backed_up(cluster));
+    checks.run(|| the_quota_spares_the_data_that_a_restore_replaced(cluster));
+    checks.run(|| a_move_resumes_while_the_pod_runs(cluster));
+    checks.run(|| a_class_has_no_backups(cluster));
+    checks.run(|| a_volume_without_snapshots_is_backed_up_and_converted(cluster));
+    checks.run(|| a_broken_workers_data_is_moved_and_not_restored(cluster));
 }
 
-fn it_is_filled_emptied_and_filled_again(cluster: &Cluster) {
+fn it_is_filled_emptied_and_filled_again(cluster: &SharedCluster) {
     let fill = || {
         let script = "rm -f /data/fill; dd if=/dev/urandom of=/data/fill bs=1M 2>/dev/null || sync /data/fill; stat -c %s /data/fill";
         let bytes: u64 = cluster.inside("a", script).parse().unwrap();
@@ -115,7 +113,7 @@ fn it_is_filled_emptied_and_filled_again(cluster: &Cluster) {
     assert_eq!(cluster.inside("a", "md5sum /data/fill"), sum);
 }
 
-fn a_damaged_point_gives_way_to_the_one_before(cluster: &Cluster) {
+fn a_damaged_point_gives_way_to_the_one_before(cluster: &SharedCluster) {
     const NEWEST_PACK: &str =
         "$(ls -S $(find . -path '*.volumes/*/data/*' -type f -newer before) | head -1)";
     let site = &cluster.site;
@@ -157,7 +155,7 @@ fn a_damaged_point_gives_way_to_the_one_before(cluster: &Cluster) {
     assert!(add_point("three").contains("is repaired"));
 }
 
-fn a_damaged_file_system_is_not_backed_up(cluster: &Cluster) {
+fn a_damaged_file_system_is_not_backed_up(cluster: &SharedCluster) {
     let site = &cluster.site;
     cluster.kubectl("cordon w2");
     cluster.install("e", "16Mi");
@@ -184,7 +182,7 @@ fn a_damaged_file_system_is_not_backed_up(cluster: &Cluster) {
     cluster.kubectl("delete pvc data-e-0");
 }
 
-fn the_quota_spares_the_data_that_a_restore_replaced(cluster: &Cluster) {
+fn the_quota_spares_the_data_that_a_restore_replaced(cluster: &SharedCluster) {
     let site = &cluster.site;
     let replace =
         "dd if=/dev/urandom of=/data/fill bs=1M count=200 conv=notrunc; echo replaced >/data/mark";
@@ -202,7 +200,7 @@ fn the_quota_spares_the_data_that_a_restore_replaced(cluster: &Cluster) {
     provision(site, BACK_UP, 0);
 }
 
-fn a_scattered_change_stores_little(cluster: &Cluster) {
+fn a_scattered_change_stores_little(cluster: &SharedCluster) {
     provision(&cluster.site, POINT, 0);
     scatter(cluster, 100);
     let output = provision(&cluster.site, POINT, 0);
@@ -217,14 +215,14 @@ fn a_scattered_change_stores_little(cluster: &Cluster) {
 }
 
 /// Overwrites every `step`th page of the large file.
-fn scatter(cluster: &Cluster, step: u32) {
+fn scatter(cluster: &SharedCluster, step: u32) {
     let script = format!(
         "for page in $(seq 0 {step} 28000); do dd if=/dev/urandom of=/data/fill bs=8k count=1 seek=$page conv=notrunc 2>/dev/null; done"
     );
     cluster.inside("a", &script);
 }
 
-fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &Cluster) {
+fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &SharedCluster) {
     let site = &cluster.site;
     let allocated = || {
         shell(site, "w1", &format!("du -sm {STORAGE}/images | cut -f1"))
@@ -251,7 +249,7 @@ fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &Cluster) {
     provision(site, POINT, 0);
 }
 
-fn a_frozen_and_a_read_only_volume_recover(cluster: &Cluster) {
+fn a_frozen_and_a_read_only_volume_recover(cluster: &SharedCluster) {
     let (site, mount) = (&cluster.site, cluster.mount_point("a"));
     shell(site, "w1", &format!("fsfreeze --freeze {mount}"));
     cluster.inside("a", "touch /data/thawed");
@@ -277,7 +275,7 @@ fn a_frozen_and_a_read_only_volume_recover(cluster: &Cluster) {
     provision(site, POINT, 0);
 }
 
-fn an_earlier_point_is_restored_beside_the_original(cluster: &Cluster) {
+fn an_earlier_point_is_restored_beside_the_original(cluster: &SharedCluster) {
     let time = cluster.points("data-a-0").pop().unwrap();
     cluster.inside("a", "echo two >/data/word");
     provision(&cluster.site, POINT, 0);
@@ -300,7 +298,7 @@ fn an_earlier_point_is_restored_beside_the_original(cluster: &Cluster) {
     cluster.kubectl("delete statefulset/copy pvc/data-copy-0");
 }
 
-fn a_move_resumes_while_the_pod_runs(cluster: &Cluster) {
+fn a_move_resumes_while_the_pod_runs(cluster: &SharedCluster) {
     const MOVE: &str = "volume move default/data-a-0 --yes";
     let (site, uid) = (&cluster.site, || {
         cluster.kubectl("get pod a-0 -o=jsonpath={.metadata.uid}")
@@ -333,7 +331,7 @@ fn a_move_resumes_while_the_pod_runs(cluster: &Cluster) {
     assert_eq!(cluster.node_of("a"), "w2");
 }
 
-fn a_class_has_no_backups(cluster: &Cluster) {
+fn a_class_has_no_backups(cluster: &SharedCluster) {
     let mut set: Value = serde_json::from_str(&stateful("replica", "web", "16Mi")).unwrap();
     set["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] =
         "gatehouse-no-backup".into();
@@ -347,7 +345,7 @@ fn a_class_has_no_backups(cluster: &Cluster) {
 }
 
 /// Its image and its backups are those of 0.2.0.
-fn a_volume_without_snapshots_is_backed_up_and_converted(cluster: &Cluster) {
+fn a_volume_without_snapshots_is_backed_up_and_converted(cluster: &SharedCluster) {
     let site = &cluster.site;
     shell(site, "w1", "mv /usr/sbin/mkfs.btrfs /root");
     cluster.kubectl("cordon w2");
@@ -373,7 +371,7 @@ fn a_volume_without_snapshots_is_backed_up_and_converted(cluster: &Cluster) {
     assert_eq!(cluster.inside("old", "cat /data/word"), "one");
 }
 
-fn a_broken_workers_data_is_moved_and_not_restored(cluster: &Cluster) {
+fn a_broken_workers_data_is_moved_and_not_restored(cluster: &SharedCluster) {
     let site = &cluster.site;
     cluster.inside("a", "echo newest >/data/word");
     shell(site, "w2", "systemctl stop containerd");
@@ -390,7 +388,7 @@ fn a_broken_workers_data_is_moved_and_not_restored(cluster: &Cluster) {
     );
 }
 
-impl Cluster {
+impl SharedCluster {
     fn apply(&self, object: &Value) {
         self.person
             .kubectl_with(&["apply", "-f", "-"], &object.to_string())

@@ -1,4 +1,4 @@
-//! An application keeps working, and stays in the mesh, through a drain, a master's reboot and a worker's loss. Needs root.
+//! An application keeps working, and stays in the mesh, through a drain, a master's reboot and a worker's loss.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::ingress;
-use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
+use harness::cluster::provisioned::{Person, Site, ZONE, shop};
 use harness::cluster::wait;
 use harness::hosts::real_host::RealHost;
 
-const CLUSTER: &str = "acme-7";
+use super::{CLUSTER, SharedCluster};
+
+pub(crate) const SETTINGS: &str = "components: {linkerd: true}\nresize: {command: [/bin/true]}\n";
+
 const ETCDCTL: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
                        --cert=/etc/etcd/pki/root.crt --key=/etc/etcd/pki/root.key";
 
@@ -128,7 +130,8 @@ fn linkerd_goes_and_the_gateway_api_stays(site: &Site, person: &Person) {
     );
 }
 
-fn the_pod_network_survives_a_reboot_and_is_repaired(site: &mut Site) {
+pub(crate) fn the_pod_network_survives_a_reboot_and_is_repaired(cluster: &mut SharedCluster) {
+    let site = &mut cluster.site;
     let compact = format!(
         r#"{ETCDCTL} compact $({ETCDCTL} endpoint status -w fields | sed -n 's/^"Revision" : //p')"#
     );
@@ -164,7 +167,9 @@ fn the_pod_network_survives_a_reboot_and_is_repaired(site: &mut Site) {
     assert_eq!(site.host("w1").succeed(&stop).unwrap(), "2s\n");
 }
 
-fn a_dead_worker_costs_at_most_one_request(site: &mut Site, person: &Person) {
+/// Leaves w2 switched off.
+pub(crate) fn a_dead_worker_costs_at_most_one_request(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = cluster;
     let url = shop(CLUSTER);
     let failures = |count| {
         let responses = (0..count).map(|_| person.get(&url).unwrap());
@@ -193,19 +198,8 @@ fn a_dead_worker_costs_at_most_one_request(site: &mut Site, person: &Person) {
     assert!(failed.len() <= 1, "{failed:?}");
 }
 
-#[test]
-fn an_application_survives_what_happens_to_its_cluster() {
-    let bundle = Bundle::current().unwrap();
-    let mut site = Site::start("addons", &["m1", "w1", "w2"], bundle.folder()).unwrap();
-    let more = "components: {linkerd: true}\nresize: {command: [/bin/true]}\n".to_owned();
-    site.write_cluster(&ClusterPlan {
-        more,
-        ..ClusterPlan::new(1, 2)
-    })
-    .unwrap();
-    site.apply().unwrap();
-    let person = site.open_shop(CLUSTER, &["w1", "w2"]).unwrap();
-
+pub(crate) fn use_and_remove_the_mesh(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
     let mut checks = Checks::default();
     // The proxy of Linkerd's double encrypts nothing, and `verify` has to notice.
     checks.run(|| {
@@ -218,10 +212,8 @@ fn an_application_survives_what_happens_to_its_cluster() {
             false => assert!(failed.is_empty(), "{failed:?}"),
         }
     });
-    checks.run(|| a_rejected_ingress_is_named(&site, &person));
-    checks.run(|| a_drain_keeps_the_mesh_and_the_spread(&site, &person));
-    checks.run(|| injection_fails_closed_but_not_for_dns(&site));
-    checks.run(|| linkerd_goes_and_the_gateway_api_stays(&site, &person));
-    checks.run(|| the_pod_network_survives_a_reboot_and_is_repaired(&mut site));
-    checks.run(|| a_dead_worker_costs_at_most_one_request(&mut site, &person));
+    checks.run(|| a_rejected_ingress_is_named(site, person));
+    checks.run(|| a_drain_keeps_the_mesh_and_the_spread(site, person));
+    checks.run(|| injection_fails_closed_but_not_for_dns(site));
+    checks.run(|| linkerd_goes_and_the_gateway_api_stays(site, person));
 }

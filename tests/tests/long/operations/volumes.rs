@@ -1,33 +1,25 @@
-//! Claims, their backups and their restores, as tenants and operators use them. Needs root.
+//! Claims, their backups and their restores, as tenants and operators use them.
 
 use std::collections::BTreeSet;
 use std::fs;
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::parts::Release;
 use harness::cluster::provisioned::objects::stateful;
-use harness::cluster::provisioned::{ClusterPlan, Person, Site};
 use harness::cluster::wait;
 use harness::tool::Tool;
 
+use super::{SharedCluster, WORKERS};
 use crate::{kill_at, provision, shell};
+
+pub(crate) const SETTINGS: &str =
+    "backup: {recipients: backup.pub}\nvolume_backups: {quota: 1GiB}\n";
 
 const IMAGES: &str = "ls /var/lib/gatehouse-storage/images";
 const BACK_UP: &str = "backup create --recipients backup.pub --output";
 
-pub(crate) struct Cluster {
-    pub site: Site,
-    pub person: Person,
-}
-
-#[test]
-fn claims_are_provisioned_backed_up_and_restored() {
-    let bundle = Bundle::current().unwrap();
-    let cluster = Cluster::start(
-        &bundle,
-        "backup: {recipients: backup.pub}\nvolume_backups: {quota: 1GiB}\n",
-    );
+/// Removes w1. Afterwards, no claim is left, and backups go to a directory again.
+pub(crate) fn provision_back_up_and_restore(cluster: &mut SharedCluster) {
+    let cluster = &*cluster;
     // Its disk is now smaller than the host's reserve.
     shell(
         &cluster.site,
@@ -45,26 +37,25 @@ fn claims_are_provisioned_backed_up_and_restored() {
     assert_eq!(cluster.node_of("a"), "w1");
 
     let mut checks = Checks::default();
-    checks.run(|| a_size_is_enforced_and_can_grow(&cluster));
-    checks.run(|| the_reclaim_policy_decides_about_the_data(&cluster));
-    checks.run(|| a_claim_without_a_volume_is_told_why(&cluster));
-    checks.run(|| a_controller_reaches_only_its_own_volumes(&cluster));
-    checks.run(|| one_claim_is_restored_and_damage_is_found(&cluster));
-    checks.run(|| the_masters_back_up_volumes(&cluster));
-    checks.run(|| a_bucket_holds_backups_up_to_the_quota(&cluster));
-    checks.run(|| a_move_needs_room_and_a_restore_keeps_newer_data(&cluster));
+    checks.run(|| a_size_is_enforced_and_can_grow(cluster));
+    checks.run(|| the_reclaim_policy_decides_about_the_data(cluster));
+    checks.run(|| a_claim_without_a_volume_is_told_why(cluster));
+    checks.run(|| a_controller_reaches_only_its_own_volumes(cluster));
+    checks.run(|| one_claim_is_restored_and_damage_is_found(cluster));
+    checks.run(|| the_masters_back_up_volumes(cluster));
+    checks.run(|| a_bucket_holds_backups_up_to_the_quota(cluster));
+    checks.run(|| a_move_needs_room_and_a_restore_keeps_newer_data(cluster));
+    cluster.kubectl("delete statefulsets,pvc --all");
 }
 
-#[test]
-fn static_volumes_start_empty_and_are_backed_up_and_moved() {
-    let bundle = Bundle::current().unwrap();
-    let cluster = Cluster::start(&bundle, "volumes: {count: 1, size: 64MiB}\n");
+/// Needs one static volume of 1 GiB on each worker. It destroys and restores the cluster, and removes w1.
+pub(crate) fn restore_and_move_static_volumes(cluster: &mut SharedCluster) {
     let site = &cluster.site;
     cluster.kubectl("cordon w2");
     cluster.install("old", "1Mi");
     cluster.inside("old", "echo secret >/data/customers");
     cluster.kubectl("delete statefulset/old pvc/data-old-0 pv/w1-1");
-    site.edit_cluster("64MiB", "65MiB").unwrap();
+    site.edit_cluster("size: 1GiB", "size: 1025MiB").unwrap();
     site.apply().unwrap();
     cluster.install("a", "1Mi");
     assert_eq!(
@@ -86,7 +77,7 @@ fn static_volumes_start_empty_and_are_backed_up_and_moved() {
 
     provision(site, "destroy --yes", 0);
     provision(site, "restore static.backup --identity backup.key --yes", 0);
-    site.load_shop(&["w1", "w2"]).unwrap();
+    site.load_shop(&WORKERS).unwrap();
     assert_eq!(
         cluster.inside("a", "cat /data/word; echo two >/data/word"),
         "one"
@@ -100,13 +91,17 @@ fn static_volumes_start_empty_and_are_backed_up_and_moved() {
     );
     cluster.is_restored_from("static.backup");
     site.settled().unwrap();
+}
 
+/// Leaves the cluster unhealthy.
+pub(crate) fn delete_a_static_volume(cluster: &mut SharedCluster) {
+    let site = &cluster.site;
     cluster.kubectl("delete pv w1-1 --wait=false");
     cluster.kubectl(r#"patch pv w1-1 -p {"metadata":{"finalizers":null}}"#);
     assert!(provision(site, "status", 1).contains("whose PersistentVolume was deleted"));
 }
 
-fn a_size_is_enforced_and_can_grow(cluster: &Cluster) {
+fn a_size_is_enforced_and_can_grow(cluster: &SharedCluster) {
     const FILL: &str = "dd if=/dev/zero of=/data/fill bs=1M count=80 conv=fsync 2>&1";
     assert!(
         cluster
@@ -132,7 +127,7 @@ fn a_size_is_enforced_and_can_grow(cluster: &Cluster) {
     assert!(has_grown());
 }
 
-fn the_reclaim_policy_decides_about_the_data(cluster: &Cluster) {
+fn the_reclaim_policy_decides_about_the_data(cluster: &SharedCluster) {
     let volume = |policy: &str| {
         cluster.install("b", "1Mi");
         assert_eq!(cluster.inside("b", "ls -A /data; touch /data/old"), "");
@@ -152,7 +147,7 @@ fn the_reclaim_policy_decides_about_the_data(cluster: &Cluster) {
     is_deleted(&retained);
 }
 
-fn a_claim_without_a_volume_is_told_why(cluster: &Cluster) {
+fn a_claim_without_a_volume_is_told_why(cluster: &SharedCluster) {
     cluster.install("huge", "100Ti");
     cluster
         .person
@@ -170,7 +165,7 @@ fn a_claim_without_a_volume_is_told_why(cluster: &Cluster) {
     cluster.kubectl("delete statefulset huge shared");
 }
 
-fn a_controller_reaches_only_its_own_volumes(cluster: &Cluster) {
+fn a_controller_reaches_only_its_own_volumes(cluster: &SharedCluster) {
     let volume = cluster.kubectl("get pvc data-a-0 -o=jsonpath={.spec.volumeName}");
     let refusal = |worker: &str, command: &str, input: &str| {
         let line =
@@ -191,7 +186,7 @@ fn a_controller_reaches_only_its_own_volumes(cluster: &Cluster) {
     assert!(refusal("w1", "get secrets", "").contains("Forbidden"));
 }
 
-fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
+fn one_claim_is_restored_and_damage_is_found(cluster: &SharedCluster) {
     let site = &cluster.site;
     assert!(provision(site, "status", 0).contains("no backup"));
     provision(site, &format!("{BACK_UP} first.backup"), 0);
@@ -260,7 +255,7 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
     assert_eq!(cluster.inside("a", "cat /data/word"), "one");
 }
 
-fn the_masters_back_up_volumes(cluster: &Cluster) {
+fn the_masters_back_up_volumes(cluster: &SharedCluster) {
     cluster.site.start_backup("m1").unwrap();
     shell(
         &cluster.site,
@@ -277,11 +272,11 @@ fn the_masters_back_up_volumes(cluster: &Cluster) {
     );
 }
 
-fn a_bucket_holds_backups_up_to_the_quota(cluster: &Cluster) {
+fn a_bucket_holds_backups_up_to_the_quota(cluster: &SharedCluster) {
     let site = &cluster.site;
     let (_server, s3) = site.start_bucket().unwrap();
-    site.edit_cluster("quota: 1GiB", &format!("quota: 50MiB, s3: {s3}"))
-        .unwrap();
+    let bucket = format!("quota: 50MiB, s3: {s3}");
+    site.edit_cluster("quota: 1GiB", &bucket).unwrap();
     let write = |mebibytes: u32| {
         cluster.inside(
             "a",
@@ -324,9 +319,10 @@ fn a_bucket_holds_backups_up_to_the_quota(cluster: &Cluster) {
     // It has the volume's previous data.
     cluster.is_restored_from(files().last().unwrap());
     back_up(0);
+    site.edit_cluster(&bucket, "quota: 1GiB").unwrap();
 }
 
-fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &Cluster) {
+fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &SharedCluster) {
     const RESTORE: &str = "restore first.backup --identity backup.key --yes";
     let site = &cluster.site;
     cluster.inside("a", "echo newer >/data/word");
@@ -357,23 +353,7 @@ fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &Cluster) {
     assert_eq!(cluster.inside("a", "cat /data/word"), "one");
 }
 
-impl Cluster {
-    pub(crate) fn start(bundle: &Bundle, settings: &str) -> Self {
-        let site = Site::start("volumes", &["m1", "w1", "w2"], bundle.folder()).unwrap();
-        site.make_backup_key().unwrap();
-        site.write_cluster(&ClusterPlan {
-            more: settings.to_owned(),
-            ..ClusterPlan::new(1, 2)
-        })
-        .unwrap();
-        site.apply().unwrap();
-        site.load_shop(&["w1", "w2"]).unwrap();
-        Self {
-            person: site.person("acme-7", Release::Newer).unwrap(),
-            site,
-        }
-    }
-
+impl SharedCluster {
     pub(crate) fn kubectl(&self, line: &str) -> String {
         self.person
             .kubectl(&Vec::from_iter(line.split(' ')))

@@ -1,17 +1,18 @@
 //! A tenant breaks what it can, and the operator mistypes: `status` says so, `apply` repairs it, and nothing is lost
-//! unannounced. Needs root.
+//! unannounced.
 
 use std::fs;
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
+use harness::cluster::provisioned::{Person, Site, shop};
 use harness::cluster::wait;
 use serde_json::{Value, json};
 
+use super::{CLUSTER, SharedCluster};
 use crate::shell;
 
-const CLUSTER: &str = "acme-7";
+pub(crate) const SETTINGS: &str = "resize: {command: [/bin/true]}\n";
+
 const CTR: &str = "/opt/gatehouse/bin/ctr --namespace=k8s.io images";
 
 fn kubectl(site: &Site, line: &str) -> String {
@@ -235,7 +236,9 @@ fn a_sick_worker_does_not_block_renewal(site: &Site) {
     shell(site, "w1", "cd /var/lib/gatehouse; mv kept receipt.json");
 }
 
-fn only_the_operator_says_which_host_is_reset(site: &Site) {
+/// Removes w2.
+pub(crate) fn only_the_operator_says_which_host_is_reset(cluster: &mut SharedCluster) {
+    let site = &cluster.site;
     fs::copy(
         site.home.join("cluster.yaml"),
         site.home.join("before.yaml"),
@@ -261,26 +264,13 @@ fn only_the_operator_says_which_host_is_reset(site: &Site) {
     shell(site, "w2", "test ! -e /var/lib/gatehouse");
 }
 
-#[test]
-fn what_a_tenant_breaks_is_named_and_repaired() {
-    let bundle = Bundle::current().unwrap();
-    let site = Site::start("repairs", &["m1", "w1", "w2"], bundle.folder()).unwrap();
-    let more = "resize: {command: [/bin/true]}\n".to_owned();
-    site.write_cluster(&ClusterPlan {
-        more,
-        ..ClusterPlan::new(1, 2)
-    })
-    .unwrap();
-    site.apply().unwrap();
-    let person = site.open_shop(CLUSTER, &["w1", "w2"]).unwrap();
-    site.settled().unwrap();
-
+pub(crate) fn name_and_repair(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
     let mut checks = Checks::default();
-    checks.run(|| another_clusters_file_changes_nothing(&site));
-    checks.run(|| readiness_needs_no_role_binding(&site));
-    checks.run(|| tokens_are_replaced_without_losing_a_request(&site, &person));
-    checks.run(|| what_was_deleted_comes_back(&site, &person));
-    checks.run(|| a_drain_names_its_losses_and_keeps_a_cordon(&site, &person));
-    checks.run(|| a_sick_worker_does_not_block_renewal(&site));
-    checks.run(|| only_the_operator_says_which_host_is_reset(&site));
+    checks.run(|| another_clusters_file_changes_nothing(site));
+    checks.run(|| readiness_needs_no_role_binding(site));
+    checks.run(|| tokens_are_replaced_without_losing_a_request(site, person));
+    checks.run(|| what_was_deleted_comes_back(site, person));
+    checks.run(|| a_drain_names_its_losses_and_keeps_a_cordon(site, person));
+    checks.run(|| a_sick_worker_does_not_block_renewal(site));
 }

@@ -1,11 +1,14 @@
-//! `provisioner verify` fails for each fault, names its cause, and leaves nothing behind. `addons` covers its mesh check. Needs
-//! root.
+//! `provisioner verify` fails for each fault, names its cause, and leaves nothing behind. `addons` covers its mesh check.
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::cluster::provisioned::Site;
+use harness::cluster::wait;
 
+use super::SharedCluster;
 use crate::shell;
+
+pub(crate) const SETTINGS: &str =
+    "volumes: {count: 1, size: 1GiB}\nnetworks: {vxlan_port: 8472}\ningress_config: {f5: {}}\n";
 
 /// Insists that these checks fail, each with a cause that contains the text.
 fn fails(site: &Site, expected: &[(&str, &str)]) {
@@ -159,24 +162,21 @@ fn faults_on_the_way_from_the_router_are_named(site: &Site) {
     );
 }
 
-#[test]
-fn every_check_fails_for_its_fault() {
-    let bundle = Bundle::current().unwrap();
-    let mut site = Site::start("verify", &["m1", "w1", "w2"], bundle.folder()).unwrap();
-    let more =
-        "volumes: {count: 1, size: 1GiB}\nnetworks: {vxlan_port: 8472}\ningress_config: {f5: {}}\n"
-            .to_owned();
-    site.write_cluster(&ClusterPlan {
-        more,
-        ..ClusterPlan::new(1, 2)
-    })
-    .unwrap();
-    site.apply().unwrap();
+/// Finds w2 switched off, and switches it on again.
+pub(crate) fn name_a_dead_worker(cluster: &mut SharedCluster) {
+    let site = &mut cluster.site;
     let mut checks = Checks::default();
-    checks.run(|| it_passes_and_leaves_nothing(&site));
-    checks.run(|| a_blocked_vxlan_port_is_named_and_can_be_changed(&site));
-    checks.run(|| faults_of_hosts_are_named(&site));
-    checks.run(|| faults_on_the_way_from_the_router_are_named(&site));
-    site.hosts.pop().unwrap().kill().unwrap();
-    fails(&site, &[("hosts", "w2 is unreachable")]);
+    checks.run(|| fails(site, &[("hosts", "w2 is unreachable")]));
+    site.host_mut("w2").boot().unwrap();
+    wait::until_ok("a healthy cluster", || site.settled()).unwrap();
+}
+
+/// Leaves the cluster broken.
+pub(crate) fn name_every_fault(cluster: &mut SharedCluster) {
+    let site = &cluster.site;
+    let mut checks = Checks::default();
+    checks.run(|| it_passes_and_leaves_nothing(site));
+    checks.run(|| a_blocked_vxlan_port_is_named_and_can_be_changed(site));
+    checks.run(|| faults_of_hosts_are_named(site));
+    checks.run(|| faults_on_the_way_from_the_router_are_named(site));
 }

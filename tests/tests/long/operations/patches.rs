@@ -1,34 +1,30 @@
-//! A patch counts when it runs: a broken runtime stops at one worker, and a rebuilt image reaches its pods. Needs root.
+//! A patch counts when it runs: a broken runtime stops at one worker, and a rebuilt image reaches its pods.
 
 use std::fs;
+use std::path::Path;
 
 use harness::checks::Checks;
-use harness::cluster::bundle::{self, Bundle};
+use harness::cluster::bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
-use harness::cluster::provisioned::{ClusterPlan, Site, shop};
+use harness::cluster::provisioned::{Site, shop};
 use harness::cluster::wait;
 
+use super::{SharedCluster, WORKERS};
 use crate::provision;
+
+pub(crate) const SETTINGS: &str = "eviction: {max_unavailable: 2}\n";
 
 /// It reports its version and manages running containers, and creates none.
 pub(crate) const BROKEN_RUNC: &[u8] =
     b"#!/bin/sh\ncase \" $* \" in *\" create \"*) exit 1 ;; esac\nexec /root/runc \"$@\"\n";
 /// It only reports its version.
 const DEAD_RUNC: &[u8] = b"#!/bin/sh\n[ \"$1\" = --version ] && exec /root/runc --version\n";
-const WORKERS: [&str; 2] = ["w1", "w2"];
 
-#[test]
-fn a_broken_runtime_stops_at_one_worker_and_a_fix_runs() {
-    let bundle = Bundle::current().unwrap();
-    let mut site = Site::start("patches", &["m1", "w1", "w2"], bundle.folder()).unwrap();
-    let plan = ClusterPlan {
-        more: "eviction: {max_unavailable: 2}\n".to_owned(),
-        ..ClusterPlan::new(1, 2)
-    };
-    site.write_cluster(&plan).unwrap();
-    site.apply().unwrap();
-    let person = site.open_shop("acme-7", &WORKERS).unwrap();
+/// Leaves the cluster on a bundle with another DNS image and another containerd shim.
+pub(crate) fn stop_a_broken_runtime_and_run_a_fix(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = cluster;
+    let original = site.bundle.clone();
     for worker in WORKERS {
         site.host(worker)
             .succeed(&["cp", "/opt/gatehouse/bin/runc", "/root"])
@@ -36,24 +32,18 @@ fn a_broken_runtime_stops_at_one_worker_and_a_fix_runs() {
     }
     let mut checks = Checks::default();
 
-    use_bundle(&mut site, &bundle, &plan, "dead", &[("runc", DEAD_RUNC)]);
+    use_bundle(site, &original, "dead", &[("runc", DEAD_RUNC)]);
     checks.run(|| {
-        let output = provision(&site, "apply --yes", 1);
+        let output = provision(site, "apply --yes", 1);
         assert!(output.contains("runc does not work on w1"), "{output}");
-        assert_eq!(WORKERS.map(|it| is_broken(&site, it)), [false, false]);
+        assert_eq!(WORKERS.map(|it| is_broken(site, it)), [false, false]);
     });
 
-    use_bundle(
-        &mut site,
-        &bundle,
-        &plan,
-        "broken",
-        &[("runc", BROKEN_RUNC)],
-    );
+    use_bundle(site, &original, "broken", &[("runc", BROKEN_RUNC)]);
     let apply_twice = || {
         for _ in 0..2 {
             site.provision(&["apply", "--yes"], 1).unwrap();
-            assert_eq!(WORKERS.map(|it| is_broken(&site, it)), [true, false]);
+            assert_eq!(WORKERS.map(|it| is_broken(site, it)), [true, false]);
         }
     };
     checks.run(|| {
@@ -78,21 +68,20 @@ fn a_broken_runtime_stops_at_one_worker_and_a_fix_runs() {
     dns.save(&site.home.join("dns.tar")).unwrap();
     let dns = fs::read(site.home.join("dns.tar")).unwrap();
     let shim = [
-        fs::read(bundle.folder().join("containerd-shim-runc-v2")).unwrap(),
+        fs::read(original.join("containerd-shim-runc-v2")).unwrap(),
         vec![0],
     ]
     .concat();
-    let before = dns_images(&site);
+    let before = dns_images(site);
     use_bundle(
-        &mut site,
-        &bundle,
-        &plan,
+        site,
+        &original,
         "fixed",
         &[("images/dns.tar", &dns), ("containerd-shim-runc-v2", &shim)],
     );
     site.apply().unwrap();
     wait::until_true("the old DNS pods to end", || {
-        dns_images(&site).iter().all(|it| !before.contains(it))
+        dns_images(site).iter().all(|it| !before.contains(it))
     })
     .unwrap();
     let status = site.provision(&["status"], 0).unwrap().stdout;
@@ -109,16 +98,15 @@ pub(crate) fn is_broken(site: &Site, worker: &str) -> bool {
         == "#!"
 }
 
-fn use_bundle(
-    site: &mut Site,
-    base: &Bundle,
-    plan: &ClusterPlan,
-    name: &str,
-    items: &[(&str, &[u8])],
-) {
-    site.bundle = site.home.join(name);
-    bundle::derive(base.folder(), &site.bundle, items).unwrap();
-    site.write_cluster(plan).unwrap();
+fn use_bundle(site: &mut Site, original: &Path, name: &str, items: &[(&str, &[u8])]) {
+    let derived = site.home.join(name);
+    bundle::derive(original, &derived, items).unwrap();
+    let replaced = site.bundle.clone();
+    site.switch_bundle(&derived).unwrap();
+    // The operator's directory is in memory.
+    if replaced != original {
+        fs::remove_dir_all(replaced).unwrap();
+    }
 }
 
 fn dns_images(site: &Site) -> Vec<String> {

@@ -1,11 +1,11 @@
 //! What a cluster's secrets rest on is replaced: the key that encrypts them, the authorities, and all certificates after they
-//! have ended. Needs root.
+//! have ended.
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::parts::Release;
-use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::cluster::provisioned::Site;
 use harness::cluster::wait;
+
+use super::SharedCluster;
 
 /// What etcd holds of the secret `kept`, as text.
 const RAW: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
@@ -72,14 +72,8 @@ fn end_tokens_and_leases(site: &Site) {
     site.host("m1").succeed(&["sh", "-ec", LEASES]).unwrap();
 }
 
-#[test]
-fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
-    let bundle = Bundle::current().unwrap();
-    let site = Site::start("certificates", &["m1", "w1"], bundle.folder()).unwrap();
-    let plan = ClusterPlan::new(1, 1);
-    site.write_cluster(&plan).unwrap();
-    site.provision(&["apply", "--yes"], 0).unwrap();
-    let person = site.person("acme-7", Release::Newer).unwrap();
+pub(crate) fn replace(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
     let kept = [
         "create",
         "secret",
@@ -124,40 +118,40 @@ fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
     });
 
     checks.run(|| {
-let authority = || {
-        site.host("m1")
-            .succeed(&["cat", "/etc/kubernetes/pki/ca.crt"])
-            .unwrap()
-    };
-    let old = authority();
-    site.provision(&["certs", "rotate-ca", "--finish", "--yes"], 1)
-        .unwrap();
-    site.provision(&["certs", "rotate-ca", "--yes"], 0).unwrap();
-    assert!(
-        authority().starts_with(&old),
-        "the old one signs until the end"
-    );
-    site.provision(&["certs", "rotate-ca", "--finish", "--yes"], 0)
-        .unwrap();
-    assert!(!authority().contains(&old), "the old one is forgotten");
-    let published = "get -n kube-system configmap extension-apiserver-authentication -o=jsonpath={.data.client-ca-file}";
-    let published: Vec<&str> = published.split(' ').collect();
-    let published = wait::until_ok("the CAs to be published again", || {
-        site.kubectl("m1", &published)
+        let authority = || {
+            site.host("m1")
+                .succeed(&["cat", "/etc/kubernetes/pki/ca.crt"])
+                .unwrap()
+        };
+        let old = authority();
+        site.provision(&["certs", "rotate-ca", "--finish", "--yes"], 1)
+            .unwrap();
+        site.provision(&["certs", "rotate-ca", "--yes"], 0).unwrap();
+        assert!(
+            authority().starts_with(&old),
+            "the old one signs until the end"
+        );
+        site.provision(&["certs", "rotate-ca", "--finish", "--yes"], 0)
+            .unwrap();
+        assert!(!authority().contains(&old), "the old one is forgotten");
+        let published = "get -n kube-system configmap extension-apiserver-authentication -o=jsonpath={.data.client-ca-file}";
+        let published: Vec<&str> = published.split(' ').collect();
+        let published = wait::until_ok("the CAs to be published again", || {
+            site.kubectl("m1", &published)
+        });
+        assert_eq!(published.unwrap().trim(), authority().trim());
+        is_read();
     });
-    assert_eq!(published.unwrap().trim(), authority().trim());
-    is_read();
-});
 
     let status = ["certs", "status", "--metrics", "acme-7.prom"];
     let well = site.provision(&status, 0).unwrap().stdout;
     assert!(well.contains("/etc/kubernetes/pki/apiserver.crt"), "{well}");
-    end_tokens_and_leases(&site);
-    end_all_certificates(&site);
+    end_tokens_and_leases(site);
+    end_all_certificates(site);
     wait::until_true("the API to be down", || read().is_err()).unwrap();
     let ended = site.provision(&status, 1).unwrap().stdout;
     assert!(ended.contains("has expired"), "{ended}");
-    println!("{}", site.apply().unwrap());
+    site.apply().unwrap();
     is_read();
     site.provision(&status, 0).unwrap();
     site.provision(&["status"], 0).unwrap();

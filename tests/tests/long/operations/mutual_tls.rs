@@ -1,12 +1,15 @@
-//! A serving cluster switches to mutual TLS, and keeps it through rotations, a restore and a change of ingress controller. Needs root.
+//! A serving cluster switches to mutual TLS, and keeps it through rotations, a restore and a change of ingress controller.
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
+use harness::cluster::provisioned::{Person, Site, ZONE, shop};
 use harness::cluster::wait;
 use serde_json::json;
 
-const CLUSTER: &str = "acme-7";
+use super::{CLUSTER, SharedCluster};
+
+pub(crate) const SETTINGS: &str =
+    "edge: {mutual_tls: false}\ncomponents: {ingress: ingress-nginx}\n";
+
 const CA: &str = "/etc/kubernetes/pki/ca.crt";
 
 fn status(site: &Site, code: i32) -> String {
@@ -174,22 +177,12 @@ fn a_backup_from_before_the_switch_does_not_downgrade(site: &Site, person: &Pers
     .unwrap();
 }
 
-#[test]
-fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
-    let bundle = Bundle::current().unwrap();
-    let site = Site::start("mutual-tls", &["m1", "w1", "w2"], bundle.folder()).unwrap();
-    let more = "edge: {mutual_tls: false}\ncomponents: {ingress: ingress-nginx}\n".to_owned();
-    site.write_cluster(&ClusterPlan {
-        more,
-        ..ClusterPlan::new(1, 2)
-    })
-    .unwrap();
-    site.apply().unwrap();
-    let person = site.open_shop(CLUSTER, &["w1", "w2"]).unwrap();
-    assert!(status(&site, 0).contains("mutual TLS is off"));
+/// Takes `plain.backup` first, which [`survive_changes`] restores.
+pub(crate) fn switch_on(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
+    assert!(status(site, 0).contains("mutual TLS is off"));
     let mut checks = Checks::default();
-    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
-    site.make_backup_key().unwrap();
+    checks.run(|| forwarded_headers_count_from_routers_only(site, person));
     let backup = [
         "backup",
         "create",
@@ -198,28 +191,36 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
     ];
     site.provision(&backup, 0).unwrap();
 
-    a_custom_route_keeps_the_plain_port_open(&site, &person);
-    checks.run(|| each_side_verifies_the_other(&site));
-    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
-    checks.run(|| only_connections_with_a_login_are_closed(&person));
-    checks.run(|| status_notices_a_lost_certificate_and_apply_replaces_it(&site));
+    a_custom_route_keeps_the_plain_port_open(site, person);
+    checks.run(|| each_side_verifies_the_other(site));
+    checks.run(|| forwarded_headers_count_from_routers_only(site, person));
+    checks.run(|| only_connections_with_a_login_are_closed(person));
+    checks.run(|| status_notices_a_lost_certificate_and_apply_replaces_it(site));
+}
 
+/// Changes the ingress controller, rotates the CAs, and restores a backup.
+pub(crate) fn survive_changes(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
+    let mut checks = Checks::default();
     site.edit_cluster("ingress: ingress-nginx", "ingress: f5")
         .unwrap();
     without_loss(
-        &site,
-        &person,
+        site,
+        person,
         "controller-switch-with-mutual-tls",
         &[&["apply"]],
     );
-    checks.run(|| each_side_verifies_the_other(&site));
-    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
-    checks.run(|| only_connections_with_a_login_are_closed(&person));
-    checks.run(|| rotations_lose_no_request(&site, &person));
-    checks.run(|| a_backup_from_before_the_switch_does_not_downgrade(&site, &person));
+    checks.run(|| each_side_verifies_the_other(site));
+    checks.run(|| forwarded_headers_count_from_routers_only(site, person));
+    checks.run(|| only_connections_with_a_login_are_closed(person));
+    checks.run(|| rotations_lose_no_request(site, person));
+    checks.run(|| a_backup_from_before_the_switch_does_not_downgrade(site, person));
+}
 
+pub(crate) fn switch_off(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
     site.edit_cluster("edge: {}", "edge: {mutual_tls: false}")
         .unwrap();
-    without_loss(&site, &person, "mutual-tls-off", &[&["apply"]]);
-    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
+    without_loss(site, person, "mutual-tls-off", &[&["apply"]]);
+    forwarded_headers_count_from_routers_only(site, person);
 }

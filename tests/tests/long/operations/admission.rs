@@ -1,27 +1,23 @@
-//! Objects as public charts write them: each has its effect, or kubectl says what to do. Needs root.
+//! Objects as public charts write them: each has its effect, or kubectl says what to do.
 
 use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::{ClusterPlan, Person, Site};
+use harness::cluster::provisioned::{Person, Site};
 use harness::cluster::wait;
 use serde_json::json;
 
-use crate::provision;
+use super::SharedCluster;
+use crate::{kubectl, provision};
 
 const SHOP: &str = "shop-apps-acme-7.k8s.example.org";
 const BLOG: &str = "blog-apps-acme-7.k8s.example.org";
 const N: &str = "nginx.ingress.kubernetes.io";
 
-#[test]
-fn an_object_works_or_is_refused_or_gets_a_warning() {
-    let bundle = Bundle::current().unwrap();
-    let site = Site::start("admission", &["m1", "w1"], bundle.folder()).unwrap();
-    site.write_cluster(&ClusterPlan::new(1, 1)).unwrap();
-    site.apply().unwrap();
-    let person = site.open_shop("acme-7", &["w1"]).unwrap();
-    kubectl(&person, "create namespace default-dev").unwrap();
+/// Each object works, is refused, or gets a warning.
+pub(crate) fn create_objects(cluster: &mut SharedCluster) {
+    let SharedCluster { site, person } = &*cluster;
+    kubectl(person, "create namespace default-dev").unwrap();
     kubectl(
-        &person,
+        person,
         "create service externalname external --external-name=example.org",
     )
     .unwrap();
@@ -207,17 +203,12 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
     let warnings = person.try_kubectl(&["create", "--dry-run=server", "-f", "-"], policy).unwrap().stderr;
     assert!(warnings.contains("not in policyTypes") && warnings.contains("never matches"), "{warnings}");
 });
-    checks.run(|| warnings_depend_on_other_objects(&person));
-    checks.run(|| a_policy_for_the_usual_api_port_gets_a_warning(&person));
-    checks.run(|| a_protected_ingress_can_be_renamed_but_not_displaced(&person));
-    checks.run(|| an_ingress_that_wins_a_race_is_closed(&site, &person));
-    checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
-    checks.run(|| protections_apply_beside_a_bad_ingress(&site, &person));
-    checks.run(|| status_names_an_older_ingress(&site, &person));
-}
-
-pub(crate) fn kubectl(person: &Person, line: &str) -> anyhow::Result<String> {
-    person.kubectl(&Vec::from_iter(line.split(' ')))
+    checks.run(|| warnings_depend_on_other_objects(person));
+    checks.run(|| a_policy_for_the_usual_api_port_gets_a_warning(person));
+    checks.run(|| a_protected_ingress_can_be_renamed_but_not_displaced(person));
+    checks.run(|| an_ingress_that_wins_a_race_is_closed(site, person));
+    checks.run(|| protections_apply_beside_a_bad_ingress(site, person));
+    checks.run(|| status_names_an_older_ingress(site, person));
 }
 
 fn warnings_depend_on_other_objects(person: &Person) {
@@ -309,12 +300,7 @@ fn an_ingress_that_wins_a_race_is_closed(site: &Site, person: &Person) {
         "create ingress console --rule={SHOP}/admin=shop:80 --annotation={N}/allowlist-source-range=192.0.2.1"
     );
     wait::until_ok("a second Ingress", || kubectl(person, &console)).unwrap();
-    let answers = |status| {
-        person
-            .curl(&[&format!("https://{SHOP}/")])
-            .unwrap()
-            .ends_with(status)
-    };
+    let answers = |status| every_worker_responds(person, &[&format!("https://{SHOP}/")], status);
     wait::until_true("a closed host", || answers(" 403")).unwrap();
     let events = kubectl(person, "events --for=ingress/web").unwrap();
     assert!(
@@ -358,10 +344,11 @@ fn protections_apply_beside_a_bad_ingress(site: &Site, person: &Person) {
         )
         .unwrap();
         wait::until_true(&annotations, || {
-            person
-                .curl(&["-H", "X-Forwarded-For: 203.0.113.7", &url])
-                .unwrap()
-                .ends_with(expected)
+            every_worker_responds(
+                person,
+                &["-H", "X-Forwarded-For: 203.0.113.7", &url],
+                expected,
+            )
         })
         .unwrap();
     }
@@ -395,4 +382,10 @@ fn status_names_an_older_ingress(site: &Site, person: &Person) {
         status.contains("Ingress default/old is exposed"),
         "{status}"
     );
+    kubectl(person, "delete ingress old").unwrap();
+}
+
+/// The router asks the workers in turn, and each reloads in its own time.
+fn every_worker_responds(person: &Person, request: &[&str], status: &str) -> bool {
+    (0..6).all(|_| person.curl(request).unwrap().ends_with(status))
 }
