@@ -34,6 +34,7 @@ fn a_database_outlives_a_reboot_a_power_cut_an_upgrade_and_two_workers() {
     an_interrupted_move_is_undone_or_finished(&site, &mut database);
     a_lost_worker_is_restored_and_stops_when_it_returns(&site, &mut database);
     site.settled().unwrap();
+    site.verify().unwrap();
 }
 
 fn a_pod_waits_for_its_mount_after_a_power_cut(site: &mut Site, database: &mut Database) {

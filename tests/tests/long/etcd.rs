@@ -68,4 +68,5 @@ fn etcd_survives_lost_data_and_a_full_database() {
     let mut checks = Checks::default();
     checks.run(|| the_founder_rejoins(&site));
     checks.run(|| a_full_database_is_reported_and_recovered(&site));
+    site.verify().unwrap();
 }

@@ -240,6 +240,9 @@ fn a_cluster_is_restored_to_a_new_host(operator: &Operator<'_>, acme: &Wanted) {
     assert_eq!(listed[0].expires, credential.expires);
     let revoked = operator.run(|| credentials::revoke(&moved.spec, "jane", &environment));
     assert_eq!(revoked, Ok(true));
+    site.write_cluster(&ClusterPlan::new(2, 0)).unwrap();
+    site.remove_hosts(&["m1"]).unwrap();
+    site.verify().unwrap();
 }
 
 fn abandon_all() -> Departures {

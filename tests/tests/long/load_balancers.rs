@@ -81,6 +81,7 @@ fn kubectl_expose_publishes_a_database_on_a_port_that_only_its_tenant_has() {
     let port = scene.port;
     kubectl(&scene.acme, "delete service db");
     wait::until_true("a closed port", || !scene.reaches_database("", port)).unwrap();
+    scene.platform.run_on_cluster("acme", &["verify"]).unwrap();
 }
 
 impl Scene {

@@ -54,6 +54,7 @@ fn hosts_reboot_one_at_a_time_and_no_request_fails() {
     });
     assert_eq!(noticed.unwrap().unanswered, [""; 0]);
     site.settled().unwrap();
+    site.verify().unwrap();
 }
 
 /// Returns the hosts in the order of their reboots.

@@ -129,4 +129,5 @@ fn pods_use_the_sites_mirror_proxy_and_name_server() {
         .unwrap();
     assert!(!left.status.success(), "{}", left.stdout);
     site.settled().unwrap();
+    site.verify().unwrap();
 }

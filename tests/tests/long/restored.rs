@@ -146,4 +146,5 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     site.provision(&restore, 0).unwrap();
     assert!(revision(&site) > seen);
     is_as_it_was(&site, &person);
+    site.verify().unwrap();
 }

@@ -152,6 +152,7 @@ fn a_cluster_of_the_first_release_is_taken_over_restored_and_destroyed() {
         word(&jane).is_err() && word(&admin).is_ok()
     })
     .unwrap();
+    checks.run(|| site.verify().unwrap());
 
     run(&site, "destroy --yes", 0);
     let backups = "rm /var/backups/gatehouse/*.backup && rmdir /var/backups/gatehouse";

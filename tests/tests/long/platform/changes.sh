@@ -63,6 +63,7 @@ bind_to shop second
 expect 0 '1 patched' ssh edge-2 provisioner fleet maintain --wait
 expect 0 'Debian.*Linux' ssh edge-2 provisioner fleet status shop
 eventually page
+verify_shop
 
 expect 1 'has 1 cluster' provisioner platform destroy --yes
 expect 0 'edge-3 *reset' provisioner platform destroy --yes --abandon-clusters

@@ -59,3 +59,4 @@ dns e4
 playground plug edge-1
 expect 1 'has replaced this one' provisioner platform --file old.yaml fleet run shop certs renew --yes
 page
+verify_shop

@@ -103,6 +103,9 @@ open_shop() {
 page() { curl -fsS --connect-timeout 6 --max-time 20 --output /dev/null "$@" "https://$SHOP/"; }
 page_from() { page --resolve "$SHOP:443:$(address "$1")"; }
 
+# Checks new pods in the shop's cluster.
+verify_shop() { expect 0 '' provisioner fleet run shop verify; }
+
 # Requests without retries, until `no_request_failed`.
 start_traffic() {
     rm -f stop

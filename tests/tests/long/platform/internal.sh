@@ -64,3 +64,4 @@ page
 expect 0 shop kubectl get deployments
 expect 0 'spare .* quarantined' provisioner pool status
 bind_to shop second
+verify_shop

@@ -25,3 +25,4 @@ eventually has_another
 eventually is_healthy
 expect 0 'verified  k.*secrets decrypted' provisioner platform backup rehearse
 page
+verify_shop

@@ -39,3 +39,4 @@ REQUEST=is_api_ready
 start_traffic
 expect 0 '2 patched' provisioner fleet maintain --wait
 no_request_failed
+verify_shop

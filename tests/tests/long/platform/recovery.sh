@@ -55,3 +55,4 @@ ssh e4 provisioner fleet store resolve
 create blog
 bind_to blog first
 expect 0 'clusters: 2' provisioner platform status
+verify_shop

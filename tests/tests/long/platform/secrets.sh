@@ -86,3 +86,4 @@ for entry in 'account admin .* via .* 202 .*PUT /v2/service_instances/shop' 'acc
     'GET /v2/service_instances/shop/service_bindings/second$' '@.* fleet run shop certs' 'platform password admin'; do
     grep -q "$entry" output
 done
+verify_shop

@@ -40,3 +40,4 @@ eventually page
 bind_to shop second
 expect 0 '' provisioner platform plan
 eventually is_healthy
+verify_shop

@@ -47,3 +47,4 @@ expect 0 'Nothing to do' provisioner platform apply
 bind_to shop second
 create blog
 bind_to blog first
+verify_shop
