@@ -201,7 +201,7 @@ fn traefik_is_replaced_without_a_failed_request(person: &Person) {
             person,
             &format!(
                 "wait -n gateway-system --for=delete --timeout=110s {}",
-                old.trim()
+                old.trim().replace('\n', " ")
             ),
         )
         .unwrap();
