@@ -266,7 +266,7 @@ fn a_webhook_reaches_no_more_than_a_pod(cluster: &GuardedCluster<'_>) {
         .unwrap();
 }
 
-/// The scenario `isolation` shows that the same capture finds the requests when WireGuard is off.
+/// The scenario `cluster::encryption` shows that the same capture finds the requests when WireGuard is off.
 fn no_request_is_readable_on_the_wire(cluster: &GuardedCluster<'_>) {
     let is_served = |_| {
         cluster
