@@ -90,6 +90,7 @@ impl Session {
         // The scenario `load_balancers` and the module `client` run these pages' commands.
         let pages = pages
             .map(|it| it.unwrap().path())
+            .filter(|it| it.extension().is_some_and(|it| it == "md"))
             .filter(|it| !it.ends_with("load-balancers.md") && !it.ends_with("client.md"));
         let pages = pages.map(|it| fs::read_to_string(it).unwrap());
         let snippets = BTreeSet::from_iter(pages.flat_map(|it| snippets(&it)));

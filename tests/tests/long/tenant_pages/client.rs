@@ -10,6 +10,8 @@ const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 fn every_command_of_the_client_works_as_written() {
     let bundle = Bundle::current().unwrap();
     let mut platform = Platform::boot("client", &HOSTS, bundle.folder()).unwrap();
+    // The tenant has created no DNS record yet, so the client asks for all of them.
+    platform.unset("catalog.cluster.dns");
     platform.install().unwrap();
     let user = platform.user("acme").unwrap();
     let page = include_str!("../../../../docs/tenant/client.md");
