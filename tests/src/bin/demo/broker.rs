@@ -37,10 +37,10 @@ struct Demo<'a> {
     report: &'a mut Report,
 }
 
-/// Runs `acts` on a platform with this `broker` section, and notes the network namespaces that must be empty afterwards.
+/// Runs `acts` on a platform with this `broker.backups` section, and notes the network namespaces that must be empty afterwards.
 fn with_platform(
     hosts: &[&str],
-    broker: Value,
+    backups: Value,
     inodes: &mut Vec<u64>,
     report: &mut Report,
     acts: impl FnOnce(&mut Platform, &mut Report) -> Result<()>,
@@ -48,7 +48,7 @@ fn with_platform(
     report.line("building the bundle if it is out of date (about 30 s)");
     let bundle = Bundle::current()?;
     let mut platform = Platform::boot("demo", hosts, bundle.folder())?;
-    *platform.field("broker") = broker;
+    *platform.field("broker.backups") = backups;
     report.command("provisioner platform apply");
     let result = platform
         .install()

@@ -18,8 +18,8 @@ const HOST: &str = "m1";
 pub(crate) fn measure(rounds: usize, inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     report.heading("An order of the single plan, and `provisioner apply` of the same cluster");
     // This only shortens the delete between rounds. The first check and backup run as always.
-    let broker = json!({"backups": {"undelete_within": 0}});
-    with_platform(&[HOST], broker, inodes, report, |platform, report| {
+    let backups = json!({"undelete_within": 0});
+    with_platform(&[HOST], backups, inodes, report, |platform, report| {
         platform.write_cluster(&ClusterPlan::new(1, 0))?;
         let (mut applies, mut orders) = (Vec::new(), Vec::new());
         for round in 0..rounds {
