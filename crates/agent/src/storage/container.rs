@@ -248,9 +248,12 @@ impl Container {
                 break;
             }
             let start = start.to_string();
+            // Unless it is asked to compress, Btrfs skips a range that is large or has no neighbour to merge with, and each
+            // such range keeps an old extent of up to 128 MiB. A `nodatacow` file stays uncompressed all the same.
             btrfs(&[
                 "filesystem",
                 "defragment",
+                "-czlib",
                 "-f",
                 "-s",
                 &start,
@@ -258,9 +261,8 @@ impl Container {
                 &length,
                 &image,
             ])?;
-            self.sync()?;
+            self.trim()?;
         }
-        self.trim()?;
         Ok(self.snapshots()?.is_empty())
     }
 

@@ -236,7 +236,7 @@ fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &SharedCluster) {
     let (before, sum) = (allocated(), cluster.inside("a", "md5sum /data/fill"));
     assert!(before > 330, "{before}");
     shell(site, "w1", &format!("fallocate -l 1400M {STORAGE}/logs"));
-    let freed = wait::until_true("the space to be freed", || allocated() < 300);
+    let freed = wait::until_true("the space to be freed", || allocated() <= 256);
     shell(site, "w1", &format!("rm {STORAGE}/logs"));
     assert!(freed.is_ok(), "{} of {before} MiB are left", allocated());
     assert_eq!(
