@@ -21,6 +21,13 @@ pub enum Call {
     Post(String, Value),
     /// A JSON merge patch of the object at this path.
     Patch(String, Value),
+    /// Starts to delete the objects of a collection that match a label selector.
+    DeleteCollection {
+        /// The collection's path. It names the namespace of a namespaced resource.
+        path: String,
+        /// The label selector.
+        labels: String,
+    },
     /// Lists objects.
     List(List),
     /// Reads from the master's etcd member. It fails with the gRPC status.

@@ -45,6 +45,9 @@ pub(super) fn make(call: &Call, seconds: u64) -> CommandFact {
         Call::Get(path) => send(Method::GET, path, None),
         Call::Post(path, object) => send(Method::POST, path, Some(object)),
         Call::Patch(path, patch) => send(Method::PATCH, path, Some(patch)),
+        Call::DeleteCollection { path, labels } => {
+            block_on(kubernetes::delete_collection(path, labels, total / 2))
+        }
         Call::List(list) => block_on(within(total, kubernetes::list(list, total / 2))),
         Call::Etcd(read) => block_on(etcd::read(read, total / 2)),
         Call::EtcdRestrict(restriction) => block_on(etcd::restrict(restriction, total / 2)),

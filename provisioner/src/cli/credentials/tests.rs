@@ -4,10 +4,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use agent::call::Call;
+use agent::call::{Call, resource_of};
 use agent::facts::CommandFact;
 use agent::protocol::{Answer, Request};
-use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Parser;
@@ -29,7 +28,7 @@ routers:
   - {name: edge-1, addresses: [10.0.0.11]}
 ";
 
-/// What kubectl does to a cluster, as far as it is asked here.
+/// A cluster's API. The only command that it accepts is the one that reads the CA, because a start of kubectl is slow.
 #[derive(Default)]
 struct Api {
     objects: Vec<Value>,
@@ -45,96 +44,113 @@ impl Api {
         let shared = Arc::clone(&api);
         let result = command(&scripted::environment(move |_, request| {
             let mut api = shared.lock().unwrap();
-            let stdout = match request {
-                Request::Run(command) => api.kubectl(
-                    &Vec::from_iter(command.line[3..].iter().map(String::as_str)),
-                    &command.input,
-                )?,
-                Request::Call(Call::List(list), _) if list.fields == "metadata.name=shop" => {
-                    "shop\n".to_owned()
+            let response = match request {
+                Request::Run(command) => {
+                    assert_eq!(command.line[3..5], ["config", "view"]);
+                    Ok(STANDARD.encode(api.ca.as_ref().unwrap()))
                 }
-                // Nothing is left terminating.
-                Request::Call(Call::List(list), _) if !list.columns.is_empty() => String::new(),
-                Request::Call(Call::List(list), _) => {
-                    api.kubectl(&["get", &format!("--selector={}", list.labels)], "")?
-                }
+                Request::Call(call, _) => api.respond(call),
                 _ => return Ok(Answer::Nothing),
             };
+            let (status, message) = response.clone().err().unwrap_or_default();
             Ok(Answer::Ended(CommandFact {
-                status: Some(0),
-                stdout,
-                stderr: String::new(),
+                status: Some(status),
+                stdout: response.unwrap_or_default(),
+                stderr: message.to_owned(),
             }))
         }));
         *self = mem::take(&mut api.lock().unwrap());
         result
     }
 
-    fn kubectl(&mut self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
-        let selector = arguments
-            .iter()
-            .find_map(|it| it.strip_prefix("--selector="));
-        let selected = |object: &Value| {
-            let (label, value) = selector
-                .unwrap()
-                .split_once('=')
-                .unwrap_or((selector.unwrap(), ""));
-            let found = object["metadata"]["labels"][label].as_str();
-            found.is_some_and(|it| value.is_empty() || it == value)
-        };
-        match arguments {
-            ["get", ..] => {
-                let items: Vec<_> = self
-                    .of("ServiceAccount")
-                    .filter(|it| selected(it))
-                    .collect();
-                Ok(json!({"items": items}).to_string())
+    /// Returns a call's output, or its HTTP status and message.
+    fn respond(&mut self, call: &Call) -> Result<String, (i32, &'static str)> {
+        match call {
+            Call::List(list) if list.fields == "metadata.name=shop" => {
+                return Ok("shop\n".to_owned());
             }
-            ["delete", kinds, ..] => {
-                let before = self.objects.len();
-                let named = |it: &Value| {
-                    let kind = it["kind"].as_str().unwrap().to_lowercase();
-                    kinds
-                        .split(',')
-                        .any(|one| one.starts_with(&format!("{kind}s")))
+            Call::List(list) => {
+                let selected = self.objects.iter().filter(|object| {
+                    list.paths[0].ends_with(&format!("/{}", resource(object)))
+                        && has_label(object, &list.labels)
+                });
+                if list.columns.is_empty() {
+                    return Ok(json!({"items": Vec::from_iter(selected)}).to_string());
+                }
+                let row = |object| {
+                    [
+                        "\t",
+                        metadata(object, "namespace"),
+                        "\t",
+                        metadata(object, "name"),
+                        "\n",
+                    ]
                 };
-                self.objects.retain(|it| !(named(it) && selected(it)));
-                let deleted = self.objects.len() < before;
-                Ok(if deleted {
-                    "serviceaccount/x\n"
-                } else {
-                    "No resources found\n"
-                }
-                .to_owned())
+                return Ok(selected.flat_map(row).collect());
             }
-            ["apply", ..] => {
-                let list: Value = serde_json::from_str(input).unwrap();
-                for object in list["items"].as_array().unwrap() {
-                    if object["kind"] == self.refuses {
-                        return Err(anyhow!("namespaces \"shop\" not found"));
-                    }
-                    let same = |it: &Value| {
-                        it["kind"] == object["kind"]
-                            && it["metadata"]["name"] == object["metadata"]["name"]
-                    };
-                    self.objects.retain(|it| !same(it));
-                    self.objects.push(object.clone());
-                }
-                Ok(String::new())
-            }
-            ["create", "--raw", path, "-f", "-"] => {
-                assert!(path.ends_with("/token"), "{path}");
+            Call::Post(path, _) if path.ends_with("/token") => {
                 let status =
                     json!({"token": "a.b.c", "expirationTimestamp": "2999-01-01T00:00:00Z"});
-                Ok(json!({"status": status}).to_string())
+                return Ok(json!({"status": status}).to_string());
             }
-            ["config", "view", ..] => Ok(STANDARD.encode(self.ca.as_ref().unwrap())),
-            _ => panic!("{arguments:?}"),
+            Call::Post(_, object) if object["kind"] == self.refuses => {
+                return Err((404, "namespaces \"shop\" not found"));
+            }
+            Call::Post(path, object) => {
+                assert_eq!(*path, collection_path(object));
+                if self.find(&object_path(object)).is_some() {
+                    return Err((409, "it already exists"));
+                }
+                self.objects.push(object.clone());
+            }
+            Call::Patch(path, object) => self.find(path).unwrap().clone_from(object),
+            Call::DeleteCollection { path, labels } => self
+                .objects
+                .retain(|object| collection_path(object) != *path || !has_label(object, labels)),
+            _ => panic!("{call:?}"),
         }
+        Ok(String::new())
+    }
+
+    fn find(&mut self, path: &str) -> Option<&mut Value> {
+        self.objects
+            .iter_mut()
+            .find(|object| object_path(object) == path)
     }
 
     fn of(&self, kind: &'static str) -> impl Iterator<Item = &Value> {
         self.objects.iter().filter(move |it| it["kind"] == kind)
+    }
+}
+
+fn metadata<'a>(object: &'a Value, key: &str) -> &'a str {
+    object["metadata"][key].as_str().unwrap_or_default()
+}
+
+fn resource(object: &Value) -> String {
+    resource_of(object["kind"].as_str().unwrap())
+}
+
+fn collection_path(object: &Value) -> String {
+    let group = match object["apiVersion"].as_str().unwrap() {
+        "v1" => "/api/v1".to_owned(),
+        version => format!("/apis/{version}"),
+    };
+    match metadata(object, "namespace") {
+        "" => format!("{group}/{}", resource(object)),
+        namespace => format!("{group}/namespaces/{namespace}/{}", resource(object)),
+    }
+}
+
+fn object_path(object: &Value) -> String {
+    format!("{}/{}", collection_path(object), metadata(object, "name"))
+}
+
+fn has_label(object: &Value, selector: &str) -> bool {
+    let labels = &object["metadata"]["labels"];
+    match selector.split_once('=') {
+        Some((key, value)) => labels[key] == value,
+        None => labels[selector].is_string(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The Kubernetes API, as the cluster's administrator: the agent's client or `kubectl`, on a master.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent::call::Call;
@@ -99,6 +100,21 @@ impl<'a> Kube<'a> {
         .map(drop)
     }
 
+    /// Creates an object, or merges it into the existing one. Unlike [`Kube::apply`], it starts no process and removes no field.
+    pub(crate) fn create_or_patch(self, resource: &str, object: &Value) -> Result<()> {
+        let namespace = object["metadata"]["namespace"].as_str();
+        let name = object["metadata"]["name"]
+            .as_str()
+            .context("the object has no name")?;
+        let creation = Call::Post(kube::path(resource, namespace), object.clone());
+        match self.call(creation, COMMAND_SECONDS) {
+            Err(error) if Refusal::status(&error) == Some(409) => {
+                self.patch(resource, namespace, name, object)
+            }
+            result => result.map(drop),
+        }
+    }
+
     /// Why the API would not create these objects; empty if it would.
     pub(crate) fn dry_run(self, objects: &[Value]) -> Result<Vec<String>> {
         let line = kubectl(&["create", "--dry-run=server", "--validate=false", "-f", "-"]);
@@ -160,6 +176,36 @@ impl<'a> Kube<'a> {
             self.wait_until_gone(selection, wait)?;
         }
         Ok(existed)
+    }
+
+    /// Deletes a resource's objects that have a label, in one namespace or in all, and waits until they are gone. Returns
+    /// whether there were any. Unlike [`Kube::delete_and_wait`], it starts no process.
+    pub(crate) fn delete_labelled(
+        self,
+        resource: &str,
+        namespace: Option<&str>,
+        label: &str,
+        wait: Wait<'_>,
+    ) -> Result<bool> {
+        let mut selection = kube::names(resource).label(label);
+        if let Some(namespace) = namespace {
+            selection = selection.namespace(namespace);
+        }
+        let found = self.list(&selection)?;
+        if found.is_empty() {
+            return Ok(false);
+        }
+        // The API deletes a collection in only one namespace at a time.
+        let collections = found.iter().map(|object| {
+            let is_namespaced = !object.namespace.is_empty();
+            kube::path(resource, is_namespaced.then_some(object.namespace.as_str()))
+        });
+        for path in BTreeSet::from_iter(collections) {
+            let labels = label.to_owned();
+            self.call(Call::DeleteCollection { path, labels }, COMMAND_SECONDS)?;
+        }
+        self.wait_until_gone(&selection, wait)?;
+        Ok(true)
     }
 
     /// Waits until none of these objects is terminating, and names the finalizers that hold them.
@@ -317,7 +363,7 @@ exit 1"#;
         self.run_line(&kubectl(&[&exec, command].concat()), "", seconds)
     }
 
-    /// Issues a token for a ServiceAccount. `kubectl create token` needs Kubernetes 1.24.
+    /// Issues a token for a ServiceAccount.
     pub(crate) fn token(self, namespace: &str, account: &str, lifetime: Duration) -> Result<Token> {
         #[derive(Deserialize)]
         struct Response {
@@ -327,7 +373,7 @@ exit 1"#;
         let spec = json!({"expirationSeconds": lifetime.as_secs()});
         let request =
             json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
-        let response = self.run(&["create", "--raw", &path, "-f", "-"], &request.to_string())?;
+        let response = self.call(Call::Post(path, request), COMMAND_SECONDS)?;
         // serde's error may quote the token.
         let response = serde_json::from_str::<Response>(&response).ok();
         Ok(response

@@ -1,4 +1,7 @@
 //! ServiceAccounts of a namespace of ours, each with one token that ends by itself.
+//!
+//! A user's kubectl waits while its credential is created. So every request uses the agent's own client: on a busy master,
+//! each start of kubectl takes seconds.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -20,6 +23,10 @@ const BINDING_PREFIX: &str = "gatehouse-credential-";
 const ROLE: &str = "gatehouse/role";
 const FOR_NAMESPACE: &str = "gatehouse/namespace";
 const EXPIRES: &str = "gatehouse/expires";
+
+const ACCOUNTS: &str = "serviceaccounts";
+const ROLE_BINDINGS: &str = "rolebindings.rbac.authorization.k8s.io";
+const CLUSTER_ROLE_BINDINGS: &str = "clusterrolebindings.rbac.authorization.k8s.io";
 
 /// Makes an account, its token, and last of all its rights: what was begun and not finished can do nothing.
 pub(super) fn create(access: &Access, now: &str, site: &Site<'_>) -> anyhow::Result<Token> {
@@ -64,31 +71,34 @@ pub(crate) fn undone(name: &str, reason: Error, revocation: Result<bool, impl Di
 fn bring_about(access: &Access, site: &Site<'_>) -> anyhow::Result<Token> {
     let namespace =
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
-    site.kube().apply(&[namespace, account(access, None)])?;
-    let issued = site.kube().token(NAMESPACE, &access.name, access.expires)?;
-    site.kube()
-        .apply(&[account(access, Some(&issued.expires)), binding(access)])?;
+    let kube = site.kube();
+    kube.create_or_patch("namespaces", &namespace)?;
+    kube.create_or_patch(ACCOUNTS, &account(access, None))?;
+    let issued = kube.token(NAMESPACE, &access.name, access.expires)?;
+    let completed = account(access, Some(&issued.expires));
+    kube.patch(ACCOUNTS, Some(NAMESPACE), &access.name, &completed)?;
+    let bindings = match access.namespace {
+        Some(_) => ROLE_BINDINGS,
+        None => CLUSTER_ROLE_BINDINGS,
+    };
+    kube.create_or_patch(bindings, &binding(access))?;
     Ok(issued)
 }
 
 /// Ends a credential. `false`: there is none.
 pub(crate) fn revoke(name: &str, site: &Site<'_>) -> anyhow::Result<bool> {
     let label = format!("{LABEL}={name}");
-    // By label: the namespace has an account of its own, which is nobody's credential.
-    let account = kube::names("serviceaccounts")
-        .namespace(NAMESPACE)
-        .label(&label);
-    let bindings = kube::names(
-        "clusterrolebindings.rbac.authorization.k8s.io,rolebindings.rbac.authorization.k8s.io",
-    )
-    .label(&label);
     let wait = site.poll(
         &site.spec.name,
         "the credential to be deleted",
         Duration::from_secs(60),
     );
-    let existed = site.kube().delete_and_wait(&account, wait)?;
-    site.kube().delete_and_wait(&bindings, wait)?;
+    let kube = site.kube();
+    // By label: the namespace has an account of its own, which is nobody's credential.
+    let existed = kube.delete_labelled(ACCOUNTS, Some(NAMESPACE), &label, wait)?;
+    for bindings in [CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS] {
+        kube.delete_labelled(bindings, None, &label, wait)?;
+    }
     Ok(existed)
 }
 
@@ -177,11 +187,9 @@ pub struct Held {
 }
 
 pub(crate) fn list(site: &Site<'_>) -> anyhow::Result<Vec<Held>> {
-    let accounts = site.kube().list(
-        &kube::objects("serviceaccounts")
-            .namespace(NAMESPACE)
-            .label(LABEL),
-    )?;
+    let accounts = site
+        .kube()
+        .list(&kube::objects(ACCOUNTS).namespace(NAMESPACE).label(LABEL))?;
     let held = |Data { metadata, .. }| {
         let note = |key: &str| metadata.annotations.get(key).cloned().unwrap_or_default();
         Held {

@@ -8,7 +8,7 @@ use hyper::{Method, Request};
 use jsonpath_rust::parser::model::JpQuery;
 use jsonpath_rust::parser::parse_json_path;
 use jsonpath_rust::query::js_path_process;
-use kube::api::ListParams;
+use kube::api::{DeleteParams, ListParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use serde_json::Value;
@@ -49,6 +49,19 @@ pub(super) async fn request(
     let request = Request::builder().method(method).uri(path);
     let request = request.header(CONTENT_TYPE, format).body(body.into())?;
     within(timeout, send(&client, request)).await
+}
+
+pub(super) async fn delete_collection(
+    path: &str,
+    labels: &str,
+    timeout: Duration,
+) -> Result<String> {
+    let client = client(ADMIN_KUBECONFIG, true).await?;
+    let selector = ListParams::default().labels(labels);
+    let request =
+        kube::core::Request::new(path).delete_collection(&DeleteParams::default(), &selector)?;
+    within(timeout, send(&client, request)).await?;
+    Ok(String::new())
 }
 
 pub(super) async fn list(list: &List, timeout: Duration) -> Result<String> {
