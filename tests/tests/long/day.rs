@@ -104,6 +104,14 @@ impl Day {
             "The router's warnings:\n{}",
             self.platform.on_edge(warnings).unwrap()
         );
+        for shop in &self.shops {
+            let events = crate::kubectl(&shop.owner, "get events -A --field-selector=type=Warning");
+            let events = events.unwrap_or_else(|error| error.to_string());
+            eprintln!(
+                "The warnings of the cluster of {}:\n{events}",
+                shop.host_name
+            );
+        }
         checks.run(|| score::nothing_failed(&scores));
         if let Some(hosts) = self.audited_hosts {
             checks.run(|| {

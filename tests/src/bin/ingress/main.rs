@@ -8,10 +8,12 @@
 mod annotations;
 mod configuration;
 mod flags;
+mod readiness;
 mod settings;
 mod slices;
 mod verdicts;
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode};
 use std::sync::Arc;
@@ -21,10 +23,8 @@ use anyhow::{Context, Result, bail};
 use harness::cluster::watch::Api;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::configuration::Cluster;
 use crate::flags::Flags;
@@ -34,9 +34,6 @@ const CONFIGURATION: &str = "/tmp/nginx.conf";
 
 /// How soon after another a change is put into force: NGINX starts new workers each time.
 const PAUSE: Duration = Duration::from_millis(300);
-
-/// Of one health check.
-const PATIENCE: Duration = Duration::from_secs(2);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -127,13 +124,9 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
         .args(["-e", "stderr", "-c", CONFIGURATION])
         .spawn()
         .context("start NGINX")?;
-    let health = TcpListener::bind(("0.0.0.0", flags.ready_port)).await?;
+    let health = TcpListener::bind(("0.0.0.0", flags.ready_port))?;
     let port = flags.http_port;
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = health.accept().await {
-            tokio::spawn(answer(stream, port));
-        }
-    });
+    std::thread::spawn(move || readiness::serve(&health, port, is_f5));
     let mut reporter = Reporter::default();
     loop {
         tokio::select! {
@@ -216,20 +209,4 @@ async fn end(flags: &Flags, mut nginx: Child) -> Result<()> {
 
 fn pid(process: &Child) -> Result<Pid> {
     Ok(Pid::from_raw(process.id().try_into()?))
-}
-
-/// Healthy is who gets an answer from NGINX.
-async fn answer(mut client: TcpStream, port: u16) {
-    let exchange = async {
-        let mut buffer = [0; 4096];
-        if client.read(&mut buffer).await? == 0 {
-            return Ok(());
-        }
-        let mut nginx = TcpStream::connect(("127.0.0.1", port)).await?;
-        nginx.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await?;
-        let length = nginx.read(&mut buffer).await?;
-        client.write_all(&buffer[..length]).await
-    };
-    // Silence is an answer, too.
-    let _ = timeout(PATIENCE, exchange).await;
 }
