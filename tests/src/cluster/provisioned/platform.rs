@@ -291,13 +291,18 @@ impl Platform {
     }
 }
 
+/// Fails the scenario if the broker has crashed, which its automatic restart would otherwise hide.
 impl Drop for Platform {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.edge().next().is_some() {
+        if self.edge().next().is_none() {
+            return;
+        }
+        if std::thread::panicking() || self.has_broker_crashed() {
             let log = self.broker_log();
             let lines = Vec::from_iter(log.lines());
             let end = &lines[lines.len().saturating_sub(300)..];
             eprintln!("--- end of the broker's log ---\n{}", end.join("\n"));
+            assert!(std::thread::panicking(), "the broker has crashed");
         }
     }
 }

@@ -13,6 +13,8 @@ use crate::tool::Output;
 const UNIT: &str = "gatehouse-broker.service";
 /// While this drop-in exists, systemd neither restarts a killed broker nor ends its children.
 const CRASH_DROP_IN: &str = "/run/systemd/system/gatehouse-broker.service.d/crash.conf";
+/// The ID of systemd's journal entry for an automatic restart, `SD_MESSAGE_UNIT_RESTART_SCHEDULED`.
+const RESTART_SCHEDULED: &str = "5eb03494b6584870a536b337290809b3";
 
 impl Platform {
     /// Kills the broker with SIGKILL. Its children live on, and it stays down until [`Platform::start_broker`].
@@ -47,6 +49,15 @@ impl Platform {
     /// On timeout.
     pub fn wait_for_broker(&self) -> Result<()> {
         self.tenant(TENANTS[0]).wait_for_broker()
+    }
+
+    /// Returns whether systemd has had to restart the broker. A scenario's own kills and restarts do not count.
+    pub(super) fn has_broker_crashed(&self) -> bool {
+        // The unit's `NRestarts` would forget a crash at the next deliberate restart.
+        self.on_edge(&format!(
+            "journalctl --quiet UNIT={UNIT} MESSAGE_ID={RESTART_SCHEDULED}"
+        ))
+        .is_ok_and(|entries| !entries.is_empty())
     }
 
     /// Returns what all runs of the broker have logged.

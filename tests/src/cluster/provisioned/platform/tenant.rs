@@ -38,6 +38,8 @@ pub struct Request {
     path: String,
     query: String,
     body: Option<Value>,
+    /// Whether it starts or polls a deletion.
+    is_deletion: bool,
 }
 
 /// The broker's response.
@@ -138,7 +140,8 @@ write-out = " %{{http_code}}\n"
     pub fn complete(&self, request: &Request) -> Result<Response> {
         let response = self.send(request)?;
         // A quick bind or unbind has no operation.
-        if matches!(response.status, 200 | 201) {
+        let quick_status = if request.is_deletion { 200 } else { 201 };
+        if request.path.contains("/service_bindings/") && response.status == quick_status {
             return Ok(response);
         }
         let accepted = response.with_status(202)?;
@@ -156,8 +159,8 @@ write-out = " %{{http_code}}\n"
         loop {
             thread::sleep(self.poll_interval);
             let response = self.send(poll)?;
-            // An unbind ends with this status.
-            if response.status == 410 {
+            // A deletion may end with this status.
+            if poll.is_deletion && response.status == 410 {
                 return Ok(());
             }
             let response = response.with_status(200)?;
@@ -190,6 +193,7 @@ impl Request {
             path: path.to_owned(),
             query: String::new(),
             body: None,
+            is_deletion: false,
         }
     }
 
@@ -239,6 +243,7 @@ impl Request {
     pub fn delete(object: &str, plan: &str) -> Self {
         Self {
             method: "DELETE",
+            is_deletion: true,
             query: format!("?accepts_incomplete=true&service_id={SERVICE}&plan_id={plan}"),
             ..Self::fetch(object)
         }
@@ -251,6 +256,7 @@ impl Request {
     pub fn last_operation(&self, accepted: &Response) -> Result<Self> {
         Ok(Self {
             query: format!("?operation={}", accepted.text("/operation")?),
+            is_deletion: self.is_deletion,
             ..Self::get(&format!("{}/last_operation", self.path))
         })
     }
