@@ -8,6 +8,8 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 
 use crate::hosts::namespace::Namespace;
 use crate::{spawn, wait};
@@ -156,6 +158,8 @@ impl Tool {
         let status = match ended {
             Ok(status) => status,
             Err(error) => {
+                // Its process group has what it has started, such as the command behind nsenter.
+                let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
                 child.kill()?;
                 child.wait()?;
                 return Err(failure.map_or(error, Into::into));
