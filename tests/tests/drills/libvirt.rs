@@ -6,10 +6,8 @@ use harness::cluster::bundle::Bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
 use harness::cluster::provisioned::objects::{ingress, web};
-use harness::cluster::provisioned::platform::{Platform, Request};
+use harness::cluster::provisioned::platform::{Platform, Request, SINGLE};
 use harness::cluster::provisioned::{Person, ZONE, shop};
-
-const PLAN: &str = "single";
 
 #[test]
 fn a_cluster_on_a_debian_13_machine_is_ordered_serves_and_is_deleted() {
@@ -20,7 +18,7 @@ fn a_cluster_on_a_debian_13_machine_is_ordered_serves_and_is_deleted() {
     tenant.timeout = Duration::from_mins(30);
     let began = Instant::now();
     let report = |what: &str| eprintln!("{:4} s: {what}", began.elapsed().as_secs());
-    let order = Request::order("shop", PLAN, None);
+    let order = Request::order("shop", SINGLE, None);
     let accepted = tenant.send(&order).unwrap();
     let name = accepted.cluster().unwrap();
     let poll = order.last_operation(&accepted).unwrap();
@@ -35,7 +33,7 @@ fn a_cluster_on_a_debian_13_machine_is_ordered_serves_and_is_deleted() {
     report("the shop serves");
 
     platform
-        .complete(&tenant, &Request::delete("shop", PLAN))
+        .complete(&tenant, &Request::delete("shop", SINGLE))
         .unwrap();
     let left = "virsh -q list --all --name; ls /var/lib/libvirt/images/gatehouse";
     let left = platform

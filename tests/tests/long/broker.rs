@@ -3,12 +3,11 @@
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
-use harness::cluster::provisioned::platform::{Platform, Reimaged, Request, Tenant};
+use harness::cluster::provisioned::platform::{CLUSTERED, Platform, Reimaged, Request, Tenant};
 use serde_json::json;
 
 const SHOP: &str = "shop";
 const BINDING: &str = "shop/service_bindings/admin";
-const PLAN: &str = "clustered";
 
 struct Shop {
     platform: Platform,
@@ -41,7 +40,7 @@ fn a_killed_broker_resumes_a_creation(mut platform: Platform) -> Shop {
     let tenant = platform.tenant("acme");
     // Test hosts can be asked for less than they have, not for more: the resize goes from medium to small.
     let parameters = json!({"workers": 2, "size": "medium"});
-    let order = Request::order(SHOP, PLAN, Some(parameters));
+    let order = Request::order(SHOP, CLUSTERED, Some(parameters));
     let accepted = tenant.send(&order).unwrap();
     let name = accepted.cluster().unwrap();
     let poll = order.last_operation(&accepted).unwrap();
@@ -200,7 +199,7 @@ fn backups_are_taken_periodically(shop: &mut Shop) {
 fn an_unbind_revokes_the_token(shop: &mut Shop) {
     let request = ["get", "--raw=/api"];
     shop.person.kubectl(&request).unwrap();
-    let unbind = Request::delete(BINDING, PLAN);
+    let unbind = Request::delete(BINDING, CLUSTERED);
     shop.platform.complete(&shop.tenant, &unbind).unwrap();
     // The API server caches an accepted token for ten seconds.
     let rejected = shop.platform.until("the token to be rejected", |_| {

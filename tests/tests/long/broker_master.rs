@@ -7,12 +7,11 @@ use std::time::Instant;
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
-use harness::cluster::provisioned::platform::{Platform, Request, Tenant};
+use harness::cluster::provisioned::platform::{CLUSTERED, Platform, Request, Tenant};
 use harness::cluster::wait;
 use serde_json::{Value, json};
 
 const SHOP: &str = "shop";
-const PLAN: &str = "clustered";
 /// The node with the volume.
 const WORKER: &str = "worker-4";
 
@@ -114,7 +113,7 @@ fn commands_for_a_cluster_file_work(shop: &Shop) {
 fn a_restore_revives_no_binding(shop: &mut Shop, admin: &Person, former: &Person) {
     admin.kubectl(&["create", "configmap", "later"]).unwrap();
     former.kubectl(&["get", "configmap", "later"]).unwrap();
-    let unbind = Request::delete(&binding("former"), PLAN);
+    let unbind = Request::delete(&binding("former"), CLUSTERED);
     shop.platform.complete(&shop.tenant, &unbind).unwrap();
     shop.run("restore /var/tmp/chosen.backup --yes", 0);
     let restored = wait::until_ok("the API", || admin.kubectl(&["get", "configmaps"]));
@@ -185,7 +184,7 @@ impl Shop {
         plan["workers"] = json!(2);
         platform.install().unwrap();
         let tenant = platform.tenant("acme");
-        let order = Request::order(SHOP, PLAN, None);
+        let order = Request::order(SHOP, CLUSTERED, None);
         platform.complete(&tenant, &order).unwrap();
         Self {
             platform,

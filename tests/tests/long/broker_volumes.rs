@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::database::Database;
-use harness::cluster::provisioned::platform::{Platform, Request};
+use harness::cluster::provisioned::platform::{CLUSTERED, Platform, Request};
 use serde_json::{Value, json};
 
-const PLAN: &str = "clustered";
 const DAMAGE_CONTAINERD: &str = "systemctl stop containerd
     dd if=/dev/zero of=/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db bs=4k count=2 conv=notrunc
     systemctl start --no-block containerd";
@@ -24,7 +23,7 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
     platform.install().unwrap();
     let tenant = platform.tenant("acme");
     let name = &platform
-        .complete(&tenant, &Request::order("shop", PLAN, None))
+        .complete(&tenant, &Request::order("shop", CLUSTERED, None))
         .unwrap()
         .cluster()
         .unwrap();
@@ -76,10 +75,10 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
     a_failed_delete_leaves_the_database_running(&mut platform, &database);
     database.writing(|| {
         platform
-            .complete(&tenant, &Request::delete("shop", PLAN))
+            .complete(&tenant, &Request::delete("shop", CLUSTERED))
             .unwrap()
     });
-    let undelete = Request::order("again", PLAN, Some(json!({"restore": "shop"})));
+    let undelete = Request::order("again", CLUSTERED, Some(json!({"restore": "shop"})));
     let poll = undelete
         .last_operation(&tenant.send(&undelete).unwrap())
         .unwrap();
@@ -107,7 +106,7 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
         .unwrap();
     platform.wait_for_broker().unwrap();
     platform
-        .complete(&tenant, &Request::delete("again", PLAN))
+        .complete(&tenant, &Request::delete("again", CLUSTERED))
         .unwrap();
     platform
         .until("the purge", |it| {
@@ -180,7 +179,7 @@ fn a_failed_delete_leaves_the_database_running(platform: &mut Platform, database
     platform.wait_for_broker().unwrap();
     assert!(
         platform
-            .complete(&tenant, &Request::delete("shop", PLAN))
+            .complete(&tenant, &Request::delete("shop", CLUSTERED))
             .is_err()
     );
     assert_eq!(started(), before);

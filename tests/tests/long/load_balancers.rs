@@ -86,7 +86,7 @@ fn kubectl_expose_publishes_a_database_on_a_port_that_only_its_tenant_has() {
 
 impl Scene {
     fn reaches_database(&self, host: &str, port: u16) -> bool {
-        let router = self.platform.front().host().v4;
+        let router = self.platform.router_address();
         let target = format!(
             "host='{host}' hostaddr={router} port={port} user=postgres password=secret connect_timeout=10"
         );
@@ -118,7 +118,7 @@ impl Scene {
 }
 
 fn kubectl(person: &Person, line: &str) -> String {
-    person.kubectl(&Vec::from_iter(line.split(' '))).unwrap()
+    crate::kubectl(person, line).unwrap()
 }
 
 fn wait_for_event(person: &Person, service: &str, text: &str) {

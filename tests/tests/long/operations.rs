@@ -86,3 +86,9 @@ impl SharedCluster {
         self.site.verify().unwrap();
     }
 }
+
+/// Runs kubectl with these words on the master, and returns its standard output. It must succeed.
+fn kubectl(site: &Site, line: &str) -> String {
+    site.kubectl("m1", &Vec::from_iter(line.split(' ')))
+        .unwrap()
+}

@@ -4,12 +4,11 @@ use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
 use harness::cluster::provisioned::objects::{ingress, web};
-use harness::cluster::provisioned::platform::{Platform, Request};
+use harness::cluster::provisioned::platform::{Platform, Request, SINGLE};
 use harness::cluster::wait;
 use harness::servers::glewlwyd::{CLIENT, EMAIL, Glewlwyd};
 use serde_json::{Value, json};
 
-const PLAN: &str = "single";
 pub(crate) const DOMAIN: &str = "www.shop.example";
 
 #[test]
@@ -25,7 +24,7 @@ fn a_tenant_adds_a_domain_and_a_login_without_the_operator() {
     platform.install().unwrap();
 
     let (name, person) = platform
-        .order("acme", PLAN, &platform.site.stranger)
+        .order("acme", SINGLE, &platform.site.stranger)
         .unwrap();
     platform
         .site
@@ -101,7 +100,7 @@ fn login(platform: &mut Platform, admin: &Person, provider: &Glewlwyd, token: &s
     let everywhere = Request::change(
         "PUT",
         "acme/service_bindings/edit",
-        json!({"plan_id": PLAN, "parameters": {"role": "edit"}}),
+        json!({"plan_id": SINGLE, "parameters": {"role": "edit"}}),
     );
     platform
         .tenant("acme")
@@ -135,7 +134,7 @@ fn domain(platform: &mut Platform, visitor: &Person) {
     platform
         .complete(
             &globex,
-            &Request::order("globex", PLAN, Some(json!({"domains": [DOMAIN]}))),
+            &Request::order("globex", SINGLE, Some(json!({"domains": [DOMAIN]}))),
         )
         .unwrap();
     let instructions = notice(
@@ -157,7 +156,7 @@ fn domain(platform: &mut Platform, visitor: &Person) {
     update(platform, &json!({"domains": []}));
     assert!(!is_leased(platform));
     platform
-        .complete(&acme, &Request::delete("acme", PLAN))
+        .complete(&acme, &Request::delete("acme", SINGLE))
         .unwrap();
     platform
         .complete(

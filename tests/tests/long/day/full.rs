@@ -122,7 +122,7 @@ impl Day {
     fn use_client(&mut self) -> Result<()> {
         let user = self.shops[ACME].owner.at_new_home("acme-home")?;
         let account = self.platform.tenant_at("acme", &self.office);
-        account.log_in(&user, self.platform.front().host().v4)?;
+        account.log_in(&user, self.platform.router_address())?;
         let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; gatehouse logout";
         user.shell(script).succeed().map(drop)
     }

@@ -56,7 +56,7 @@ pub(super) fn configure(platform: &mut Platform, pool: &[&str]) -> Result<()> {
         platform.site.install_wireguard_go(host)?;
     }
     let operator = platform.site.fleet.client.v4;
-    let edge = platform.front().host().v4;
+    let edge = platform.router_address();
     *platform.field("catalog.cluster.monitoring") = json!({"from": [operator]});
     *platform.field("catalog.cluster.firewall") = json!({
         "ssh_from": [operator],
@@ -97,7 +97,7 @@ pub(super) fn check(day: &Day, hosts: ClusterHosts) -> Result<()> {
 /// Cuts a worker's power for good, and gives its address to another machine.
 pub(super) fn the_next_holder_of_an_address_gets_nothing(day: &mut Day, hosts: ClusterHosts) {
     const TLS_HANDSHAKE: u8 = 0x16;
-    let router = SocketAddr::new(day.platform.front().host().v4, 443);
+    let router = SocketAddr::new(day.platform.router_address(), 443);
     let site = &mut day.platform.site;
     let next_holder = site.fleet.network.host("next-holder").unwrap().namespace;
     site.host_mut(hosts.other_worker).kill().unwrap();

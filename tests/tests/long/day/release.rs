@@ -45,7 +45,7 @@ pub(super) fn log_in(platform: &Platform, shop: &Shop, office: &Host) -> Result<
     user.install_client(&released_binaries()?.join("gatehouse"))?;
     platform
         .tenant_at("acme", office)
-        .log_in(&user, platform.front().host().v4)?;
+        .log_in(&user, platform.router_address())?;
     user.shell(CLIENT_SESSION).succeed()?;
     Ok(user)
 }

@@ -9,24 +9,13 @@ use harness::checks::Checks;
 use harness::cluster::provisioned::objects::ingress;
 use harness::cluster::provisioned::{Person, Site, ZONE, shop};
 use harness::cluster::wait;
-use harness::hosts::real_host::RealHost;
 
-use super::{CLUSTER, SharedCluster};
+use super::{CLUSTER, SharedCluster, kubectl};
 
 pub(crate) const SETTINGS: &str = "components: {linkerd: true}\nresize: {command: [/bin/true]}\n";
 
 const ETCDCTL: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
                        --cert=/etc/etcd/pki/root.crt --key=/etc/etcd/pki/root.key";
-
-fn kubectl(site: &Site, line: &str) -> String {
-    let arguments: Vec<&str> = line.split(' ').collect();
-    site.kubectl("m1", &arguments).unwrap()
-}
-
-fn host<'a>(site: &'a mut Site, name: &str) -> &'a mut RealHost {
-    let mut hosts = site.hosts.iter_mut();
-    hosts.find(|it| it.host().name == name).unwrap()
-}
 
 /// Waits until these pods are ready, one on each worker.
 fn are_spread(site: &Site, pods: &str) {
@@ -141,7 +130,7 @@ pub(crate) fn the_pod_network_survives_a_reboot_and_is_repaired(cluster: &mut Sh
             .succeed(&["cat", "/sys/class/net/flannel.1/address"])
     };
     let before = mac(site).unwrap();
-    let master = host(site, "m1");
+    let master = site.host_mut("m1");
     master.shutdown().unwrap();
     master.switch_on().unwrap();
     assert_eq!(
@@ -184,7 +173,7 @@ pub(crate) fn a_dead_worker_costs_at_most_one_request(cluster: &mut SharedCluste
             scope.spawn(|| assert_eq!(failures(10), [""; 0]));
         }
     });
-    host(site, "w2").kill().unwrap();
+    site.host_mut("w2").kill().unwrap();
     let killed = Instant::now();
     let mut failed = Vec::new();
     while killed.elapsed() < Duration::from_secs(8) {

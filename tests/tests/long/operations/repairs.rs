@@ -8,17 +8,12 @@ use harness::cluster::provisioned::{Person, Site, shop};
 use harness::cluster::wait;
 use serde_json::{Value, json};
 
-use super::{CLUSTER, SharedCluster};
+use super::{CLUSTER, SharedCluster, kubectl};
 use crate::shell;
 
 pub(crate) const SETTINGS: &str = "resize: {command: [/bin/true]}\n";
 
 const CTR: &str = "/opt/gatehouse/bin/ctr --namespace=k8s.io images";
-
-fn kubectl(site: &Site, line: &str) -> String {
-    let arguments: Vec<&str> = line.split(' ').collect();
-    site.kubectl("m1", &arguments).unwrap()
-}
 
 /// Runs the provisioner, and insists on its exit code and on parts of its output.
 #[track_caller]

@@ -355,9 +355,7 @@ fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &SharedCluster) {
 
 impl SharedCluster {
     pub(crate) fn kubectl(&self, line: &str) -> String {
-        self.person
-            .kubectl(&Vec::from_iter(line.split(' ')))
-            .unwrap()
+        crate::kubectl(&self.person, line).unwrap()
     }
 
     pub(crate) fn install(&self, name: &str, size: &str) {

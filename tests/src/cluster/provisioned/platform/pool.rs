@@ -156,10 +156,9 @@ impl Platform {
     /// Cuts a host's power.
     ///
     /// # Errors
-    /// If there is no such host.
+    /// If its processes cannot be killed.
     pub fn power_off(&mut self, name: &str) -> Result<()> {
-        let index = self.index(name)?;
-        let host = &mut self.site.hosts[index];
+        let host = self.site.host_mut(name);
         if host.is_on() {
             host.kill()?;
         }
@@ -171,8 +170,7 @@ impl Platform {
     /// # Errors
     /// If it does not boot.
     pub fn power_on(&mut self, name: &str) -> Result<()> {
-        let index = self.index(name)?;
-        self.site.hosts[index].boot().map(drop)
+        self.site.host_mut(name).boot().map(drop)
     }
 
     /// Reinstalls a free host as an operator would, and gives the pool its new key.
