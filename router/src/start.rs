@@ -8,6 +8,7 @@
 //! ```
 
 mod admin_page;
+mod closing;
 mod ending;
 mod listeners;
 mod process;

@@ -166,6 +166,7 @@ impl Ending {
             Ok(Upgraded { pid, version }) => tracing::info!(pid, version, "upgraded"),
             Err(error) => {
                 tracing::error!(error, "upgrade failed: this process keeps serving");
+                self.upgrader.listeners.keep_open();
                 self.metrics.upgrade_failed.set(1);
                 // A line feed would start another variable of the notification.
                 let line = error.chars().take_while(|it| *it != '\n').take(MAX_STATUS);
@@ -190,6 +191,11 @@ impl Ending {
                 "drain delay started: not ready, still serving"
             );
             tokio::time::sleep(delay).await;
+        }
+        let listeners = Arc::clone(&self.upgrader.listeners);
+        let prepared = tokio::task::spawn_blocking(move || listeners.prepare_to_close()).await;
+        if let Ok(Err(error)) = prepared {
+            tracing::warn!(%error, "cannot stop new connections: clients that are connecting may be reset");
         }
         self.drain(Drain::until(Instant::now() + self.timeouts().drain));
         std::future::pending().await

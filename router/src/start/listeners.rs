@@ -2,13 +2,14 @@
 //!
 //! Callers get duplicates. A socket closes when its duplicates are dropped and [`Listeners::close`] was called.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use daemon::page;
 
+use super::closing;
 use super::udp_sockets::UdpSockets;
 use crate::listen::{self, Neighbours};
 
@@ -25,6 +26,8 @@ pub(super) struct Listeners {
 struct Held {
     sockets: Vec<TcpListener>,
     used: bool,
+    /// Whether the address is that of a page, which still responds during a drain.
+    is_page: bool,
 }
 
 impl Listeners {
@@ -63,6 +66,9 @@ impl Listeners {
             1 => Ok(Vec::new()),
             _ => Err(io::ErrorKind::AddrInUse.into()),
         })?;
+        if let Some(held) = self.lock().as_mut().and_then(|all| all.get_mut(&address)) {
+            held.is_page = true;
+        }
         Ok(sockets.remove(0))
     }
 
@@ -80,6 +86,28 @@ impl Listeners {
         let held = held.iter().flat_map(BTreeMap::values);
         let sockets = held.flat_map(|it| &it.sockets);
         sockets.map(TcpListener::try_clone).collect()
+    }
+
+    /// Stops new connections, except to the pages, and blocks until the pending ones have been accepted.
+    pub(super) fn prepare_to_close(&self) -> io::Result<()> {
+        let mut ports = BTreeSet::new();
+        for (address, held) in self.lock().iter().flatten() {
+            if !held.is_page {
+                held.sockets
+                    .iter()
+                    .try_for_each(closing::drop_new_handshakes)?;
+                ports.insert(address.port());
+            }
+        }
+        closing::wait_until_accepted(&ports);
+        Ok(())
+    }
+
+    /// Reverses [`Listeners::prepare_to_close`], which the new process of a failed upgrade may have applied to these sockets.
+    pub(super) fn keep_open(&self) {
+        for held in self.lock().iter().flat_map(BTreeMap::values) {
+            held.sockets.iter().for_each(closing::allow_new_handshakes);
+        }
     }
 
     /// Gives up all sockets, so that clients are refused once nothing accepts them.

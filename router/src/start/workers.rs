@@ -34,6 +34,9 @@ use crate::worker::Worker;
 /// for each connection.
 const WORKERS_PER_PORT: usize = 4;
 
+/// How long a stopping router waits for a request on an idle HTTP/1 connection. It covers a distant client's TLS handshake.
+const IDLE_GRACE: Duration = Duration::from_secs(2);
+
 /// The running workers.
 pub(super) struct Workers {
     pub(super) drain: watch::Sender<Option<Drain>>,
@@ -53,11 +56,11 @@ pub(super) struct Drain {
 }
 
 impl Drain {
-    /// The router stops.
+    /// The router stops. A client that has just connected gets time for its first request, which it would not retry.
     pub(super) fn until(deadline: Instant) -> Self {
         let now = Instant::now();
         Self {
-            idle: now,
+            idle: now + IDLE_GRACE.min(deadline.saturating_duration_since(now) / 2),
             earliest: now,
             deadline,
         }

@@ -40,6 +40,7 @@ mod routing;
 mod separate_hosts;
 mod shares;
 mod slow_clients;
+mod stopping;
 mod streaming;
 mod targets;
 mod tcp_ports;

@@ -80,8 +80,7 @@ fn a_router_takes_the_place_of_another() {
         old.process.ended().is_some()
     })
     .unwrap();
-    // One may have been in the line of a listener as it closed.
-    assert!(failed <= 1, "{failed} clients were refused");
+    assert_eq!(failed, 0);
     // It has everything then, the admin page included.
     let new = Router::of(new, None, &edge.https, edge.admin).unwrap();
     let status = edge.connect(HOST).unwrap().exchange(get()).unwrap().status;
