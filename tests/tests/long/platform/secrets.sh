@@ -70,6 +70,7 @@ bind_to shop third
 expect 0 '' provisioner fleet run shop certs rotate-service-account-key --finish --yes
 eventually kubectl get nodes
 expect 1 'logged in' kubectl --kubeconfig old/kubeconfig get nodes
+verify_shop
 
 # A new backup is closed to the old key, and the broker still opens the old ones.
 first=$(provisioner fleet status shop --json | jq -r '.backups[-1].path')
@@ -86,4 +87,3 @@ for entry in 'account admin .* via .* 202 .*PUT /v2/service_instances/shop' 'acc
     'GET /v2/service_instances/shop/service_bindings/second$' '@.* fleet run shop certs' 'platform password admin'; do
     grep -q "$entry" output
 done
-verify_shop
