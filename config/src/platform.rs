@@ -298,6 +298,7 @@ impl Mapping for PlatformSpec {
             registry_from: registry_from?,
         };
         listeners::check(f, &spec);
+        listeners::warn_of_exposed_services(f, &spec);
         if let Some(reason) = spec.broker.value.backups.quota_warning(&spec.catalog.value) {
             f.warn("broker", reason);
         }

@@ -149,6 +149,9 @@ fn the_router_cannot_publish_the_port_of_another_service() {
         }
     }
     assert!(platform_errors("readiness: 0.0.0.0:8445", "").contains("the broker"));
+    for port in ["80", "443", "8444"] {
+        assert!(platform_errors(&format!("readiness: '[::]:{port}'"), "").contains(port));
+    }
     assert_eq!(platform_errors("readiness: 0.0.0.0:10256", ""), "");
     assert_eq!(
         platform_errors("tcp: {ports: [21, 23-79, 2222, 8447]}", ""),
@@ -195,6 +198,53 @@ fn an_exposed_port_of_the_platform_cannot_override_ssh_from() {
             platform_errors("", &format!("firewall: {{expose: [{{{entry}}}]}}")),
             ""
         );
+    }
+}
+
+#[test]
+fn an_exposed_source_may_be_spread_over_several_ranges_of_ssh_from() {
+    // Each part has a bit for each quarter of the whole that it includes.
+    let quarters = [0b1100, 0b0011, 0b1000, 0b0100, 0b0010, 0b0001];
+    for (whole, parts) in [
+        (
+            "10.0.1.0/30",
+            "10.0.1.0/31 10.0.1.2/31 10.0.1.0 10.0.1.1 10.0.1.2 10.0.1.3",
+        ),
+        ("::/0", "::/1 8000::/1 ::/2 4000::/2 8000::/2 c000::/2"),
+    ] {
+        for subset in 0..1 << quarters.len() {
+            let mut ssh_from = vec!["192.0.2.0/24"];
+            let mut covered = 0;
+            for (index, part) in parts.split(' ').enumerate() {
+                if subset & (1 << index) != 0 {
+                    ssh_from.push(part);
+                    covered |= quarters[index];
+                }
+            }
+            let firewall = format!(
+                "firewall: {{ssh_from: {ssh_from:?}, expose: [{{ports: [22], from: ['{whole}']}}]}}"
+            );
+            let errors = platform_errors("", &firewall);
+            assert_eq!(errors.is_empty(), covered == 0b1111, "{firewall}: {errors}");
+        }
+    }
+}
+
+#[test]
+fn exposing_the_route_registry_or_the_broker_gets_a_warning() {
+    for (entry, count) in [
+        ("ports: [8444-8500], from: [0.0.0.0/0]", 3),
+        ("ports: [8444], from: [10.0.0.0/8]", 1),
+        ("ports: [8444], from: [10.0.7.9]", 0),
+        ("ports: [8447-8500], from: [0.0.0.0/0]", 0),
+        ("ports: [8444], from: [0.0.0.0/0], protocol: udp", 0),
+        ("ports: [8444], from: [0.0.0.0/0], to: [192.0.2.7]", 0),
+    ] {
+        let more = format!("registry_from: [10.0.7.0/24]\nfirewall: {{expose: [{{{entry}}}]}}");
+        assert_eq!(platform_errors("", &more), "");
+        let text = format!("{PLATFORM}{more}");
+        let notes = config::reader::notes::<PlatformSpec>(&text, Path::new("platform.yaml"));
+        assert_eq!(notes.warnings.len(), count, "{entry}");
     }
 }
 

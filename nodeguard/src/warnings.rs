@@ -174,7 +174,7 @@ fn widened_ssh(policy: &Policy, inbound: &Inbound, scene: &Scene) -> Vec<String>
         inbound
             .expose
             .iter()
-            .any(|entry| entry.widens_ssh(**port, &ssh.from, &addresses))
+            .any(|entry| entry.opens_beyond(**port, &ssh.from, &addresses))
     };
     let warning = |port| {
         format!(

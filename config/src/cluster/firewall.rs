@@ -52,7 +52,7 @@ impl Firewall {
         addresses.extend(self.extra_addresses.get(&host.name).into_iter().flatten());
         self.ssh_from
             .as_ref()
-            .is_some_and(|ssh_from| entry.widens_ssh(port, ssh_from, &addresses))
+            .is_some_and(|ssh_from| entry.opens_beyond(port, ssh_from, &addresses))
     }
 
     /// The entries of `expose` that contradict `ssh_from`, as far as the file tells the hosts' SSH ports.

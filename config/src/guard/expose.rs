@@ -66,19 +66,14 @@ impl Expose {
         self.protocol == protocol.into() && self.ports.iter().any(|it| it.contains(port))
     }
 
-    /// Whether the entry opens the SSH port of a host with these addresses to a source that `ssh_from` does not list.
+    /// Whether the entry opens a TCP port of a host with these addresses to a source outside `allowed`.
     #[must_use]
-    pub fn widens_ssh(&self, port: u16, ssh_from: &[IpRange], addresses: &[IpAddr]) -> bool {
-        let is_listed = |source: &IpRange| {
-            ssh_from
-                .iter()
-                .any(|listed| listed.prefix() <= source.prefix() && listed.overlaps(source))
-        };
+    pub fn opens_beyond(&self, port: u16, allowed: &[IpRange], addresses: &[IpAddr]) -> bool {
         let includes_host =
             |range: &IpRange| addresses.iter().any(|address| range.contains(*address));
         self.covers(Protocol::Tcp, port)
             && (self.to.is_empty() || self.to.iter().any(includes_host))
-            && !self.from.iter().all(is_listed)
+            && !self.from.iter().all(|source| source.is_covered_by(allowed))
     }
 
     /// Entries that open everything that this one does, except for these ports.

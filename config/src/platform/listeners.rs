@@ -1,4 +1,4 @@
-//! The TCP ports that a platform's hosts listen on, and the check that keeps the router's configurable ports off them.
+//! The TCP ports that a platform's hosts listen on, and the checks that keep other settings from opening them.
 //!
 //! The node guard opens `router.tcp` and `router.postgres` to every source, at every address of the host. If another service had
 //! one of those ports, that service would become public, whether or not the router could bind the port as well.
@@ -102,7 +102,7 @@ pub(super) fn check(f: &mut Fields<'_>, spec: &PlatformSpec) {
     };
     for (port, hosts, service) in LISTENERS {
         let can_conflict = match hosts {
-            ListenerHosts::Edge => has_ipv6_postgres(&spec.router.value, port),
+            ListenerHosts::Edge => has_ipv6_listener(&spec.router.value, port),
             ListenerHosts::Internal => spec.routers.iter().any(is_internal),
             ListenerHosts::All => true,
         };
@@ -126,10 +126,37 @@ pub(super) fn check(f: &mut Fields<'_>, spec: &PlatformSpec) {
     }
 }
 
+/// Warns of each entry of `firewall.expose` that opens the route registry or the broker to more sources. It is no error,
+/// because both authenticate their clients, and an operator may want that.
+pub(super) fn warn_of_exposed_services(f: &mut Fields<'_>, spec: &PlatformSpec) {
+    const LEAVE_OUT: &str = "leave that port out; tenants reach the broker through the router";
+    let firewall = &spec.edge.firewall;
+    let mut addresses = Vec::from_iter(spec.edge.hosts().map(|(_, host)| host.address));
+    addresses.extend(firewall.extra_addresses.values().flatten());
+    for (port, _, service) in LISTENERS {
+        let (allowed, help) = match port {
+            ports::REGISTRY => (
+                spec.registry_from.as_deref(),
+                "leave that port out, and list its sources in `registry_from`",
+            ),
+            ports::BROKER | ports::BROKER_REPLICATION => (None, LEAVE_OUT),
+            _ => continue,
+        };
+        for (index, entry) in firewall.expose.iter().enumerate() {
+            if entry.opens_beyond(port, allowed.unwrap_or_default(), &addresses) {
+                let message =
+                    format!("`expose[{index}]` opens port {port}, which belongs to {service}");
+                f.warn("firewall", InvalidValue::new(message).help(help));
+            }
+        }
+    }
+}
+
 /// The router's own parser reports the conflicts between its listeners, but sees only IPv4 placeholders for the generated ones.
-fn has_ipv6_postgres(router: &RouterConfig, port: u16) -> bool {
+fn has_ipv6_listener(router: &RouterConfig, port: u16) -> bool {
     router
         .postgres
         .iter()
+        .chain(&router.readiness)
         .any(|address| address.is_ipv6() && address.port() == port)
 }

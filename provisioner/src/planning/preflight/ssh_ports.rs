@@ -38,7 +38,7 @@ fn exposed(firewall: &Firewall, seen: &Seen<'_>, port: u16) -> Option<Problem> {
     let rendered = firewall.exposed_on(seen.host, &[port]);
     let what = if rendered
         .iter()
-        .any(|entry| entry.widens_ssh(port, ssh_from, addresses))
+        .any(|entry| entry.opens_beyond(port, ssh_from, addresses))
     {
         // The address may be a load balancer's, whose connections are translated before they can reach the SSH server.
         format!(
