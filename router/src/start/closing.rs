@@ -44,33 +44,50 @@ pub(super) fn allow_new_handshakes(listener: &TcpListener) {
     let _ = SockRef::from(listener).detach_filter();
 }
 
-/// Blocks until every connection to these ports has been accepted, or for [`MAX_WAIT`].
+/// Blocks until the connections that are now pending on these ports have been accepted, or for [`MAX_WAIT`]. Later ones belong
+/// to another process that shares a port.
 pub(super) fn wait_until_accepted(ports: &BTreeSet<u16>) {
     let deadline = Instant::now() + MAX_WAIT;
-    while has_pending(ports, deadline) && Instant::now() < deadline {
+    let mut pending = pending_sockets(ports, deadline);
+    while !pending.is_empty() && Instant::now() < deadline {
         thread::sleep(POLL_INTERVAL);
+        pending = &pending & &pending_sockets(ports, deadline);
     }
 }
 
+/// A handshake in progress, or a listener whose accept queue is not empty.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PendingSocket {
+    port: u16,
+    /// The remote address, in the notation of `/proc/net/tcp`.
+    peer: String,
+}
+
 /// A busy host's tables are long, so the search ends at the deadline. A host without IPv6 lacks the second table.
-fn has_pending(ports: &BTreeSet<u16>, deadline: Instant) -> bool {
+fn pending_sockets(ports: &BTreeSet<u16>, deadline: Instant) -> BTreeSet<PendingSocket> {
     ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
         .into_iter()
         .flat_map(File::open)
         .flat_map(|table| BufReader::new(table).lines().map_while(Result::ok))
         .take_while(|_| Instant::now() < deadline)
-        .any(|row| pending_port(&row).is_some_and(|port| ports.contains(&port)))
+        .filter_map(|row| parse_if_pending(&row))
+        .filter(|socket| ports.contains(&socket.port))
+        .collect()
 }
 
-/// Returns a row's local port, if the row is a handshake in progress or a listener whose accept queue is not empty.
-fn pending_port(row: &str) -> Option<u16> {
+fn parse_if_pending(row: &str) -> Option<PendingSocket> {
     let mut columns = row.split_whitespace();
     let (_, port) = columns.nth(1)?.split_once(':')?;
-    let state = columns.nth(1)?;
+    let port = u16::from_str_radix(port, 16).ok()?;
+    let peer = columns.next()?;
+    let state = columns.next()?;
     let (_, queued) = columns.next()?.split_once(':')?;
     let queued = u32::from_str_radix(queued, 16).ok()?;
     let is_pending = state == SYN_RECEIVED || (state == LISTEN && queued > 0);
-    u16::from_str_radix(port, 16).ok().filter(|_| is_pending)
+    is_pending.then(|| PendingSocket {
+        port,
+        peer: peer.to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -91,7 +108,7 @@ mod tests {
             let deadline = Instant::now() + Duration::from_secs(30);
             // The kernel may skip a row while other sockets come and go.
             let wait_for = |is_pending| {
-                while has_pending(&[address.port()].into(), deadline) != is_pending
+                while pending_sockets(&[address.port()].into(), deadline).is_empty() == is_pending
                     && Instant::now() < deadline
                 {}
                 assert!(Instant::now() < deadline, "{host}: {is_pending}");
