@@ -77,7 +77,8 @@ Tests and checks:
                   Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
                   third-party checkers. A run on committed files records each result in tests/tests/long/scenarios.txt.
                   --oldest selects the most outdated scenarios that fit into MINUTES, not counting the build.
-                  --changed selects those that have not passed at REV or later. --list only prints the selected names.
+                  --changed selects those that have not passed at REV or later, and all if files are uncommitted.
+                  --list only prints the selected names.
                   --release tests the release build of the four binaries. CI runs day::short.
 
   test long --status

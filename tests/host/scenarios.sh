@@ -2,8 +2,9 @@
 # Reads and updates the table of long scenarios. Read by ./x.
 #
 # A row names a commit only if every test of the scenario passed on exactly that commit's files. A scenario's age is the
-# number of later commits that changed anything but the table. A scenario is unproven, and so older than all others, if it
-# has no pass, if its last run failed, or if this repository does not have its commit.
+# number of commits between that one and HEAD that changed anything but the table; uncommitted changes count as one more. A
+# scenario is unproven, and so older than all others, if it has no pass, if its last run failed, or if this repository
+# does not have its commit.
 set -eu
 
 SCENARIOS=tests/tests/long/scenarios.txt
@@ -29,16 +30,26 @@ scenario_needs() {
     done
 }
 
-# scenario_ages REVISION: prints `NAME SECONDS COMMIT AGE` for each scenario, oldest first. AGE is a number, or the reason why
-# the scenario is unproven.
+has_uncommitted_changes() { [ -n "$(git --git-dir=.git status --porcelain -- . ":!$SCENARIOS" 2>/dev/null)" ]; }
+
+# scenario_ages [REVISION]: prints `NAME SECONDS COMMIT AGE` for each scenario, oldest first. AGE is a number, or the reason why
+# the scenario is unproven. With a REVISION, only the commits up to it count.
 scenario_ages() {
+    # Three dots also count the commits that a pass had and HEAD lacks, as after a reset.
+    if [ $# = 0 ]; then range=...HEAD; else range=..$1; fi
+    if has_uncommitted_changes; then
+        say 'no scenario has passed with the uncommitted changes, which count as one commit' >&2
+        uncommitted=1
+    else
+        uncommitted=0
+    fi
     scenario_rows | while read -r scenario seconds commit outcome _; do
         if [ "$outcome" = failed ]; then
             echo "1 $scenario $seconds $commit failed"
         elif [ "$commit" = - ]; then
             echo "2 $scenario $seconds $commit never-passed"
-        elif age=$(git rev-list --count "$commit..$1" -- . ":!$SCENARIOS" 2>/dev/null); then
-            echo "3 $scenario $seconds $commit $age"
+        elif age=$(git rev-list --count "$commit$range" -- . ":!$SCENARIOS" 2>/dev/null); then
+            echo "3 $scenario $seconds $commit $((age + uncommitted))"
         else
             echo "2 $scenario $seconds $commit unknown-commit"
         fi
@@ -46,7 +57,7 @@ scenario_ages() {
 }
 
 scenario_status() {
-    scenario_ages HEAD | awk '
+    scenario_ages | awk '
         BEGIN { row = "%-22s %8s  %-12s  %s\n"; printf row, "SCENARIO", "DURATION", "LAST PASS", "STATE" }
         {
             if ($4 == "failed") state = "its last run failed"
@@ -64,7 +75,7 @@ scenarios_not_passed_since() { scenario_ages "$1" | awk '$4 != 0 { print $1 }'; 
 
 # oldest_scenarios MINUTES: the most outdated scenarios whose durations add up to at most this time.
 oldest_scenarios() {
-    scenario_ages HEAD | awk -v left="$1" -v assumed="$ASSUMED_SECONDS" '
+    scenario_ages | awk -v left="$1" -v assumed="$ASSUMED_SECONDS" '
         BEGIN { left *= 60 }
         $4 != 0 {
             seconds = $2 == "-" ? assumed : $2
@@ -79,8 +90,7 @@ oldest_scenarios() {
 # Prints the commit that a run would prove, or nothing if the files or the bundle under test are not that commit's.
 commit_under_test() {
     [ -z "${GATEHOUSE_TEST_BUNDLE-}" ] || return 0
-    changes=$(git --git-dir=.git status --porcelain -- . ":!$SCENARIOS" 2>/dev/null) || return 0
-    [ -n "$changes" ] || git rev-parse --short=12 HEAD
+    has_uncommitted_changes || git --git-dir=.git rev-parse --quiet --verify --short=12 HEAD 2>/dev/null || :
 }
 
 # scenario_outcomes NAME...: reads a JUnit report, and prints `NAME SECONDS passed|failed` for each scenario that ran.

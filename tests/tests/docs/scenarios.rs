@@ -56,14 +56,27 @@ fn a_run_on_uncommitted_files_proves_nothing() {
     for change in ["echo edited >>source", "touch new", "rm source"] {
         repository.run(change);
         repository.record("never 1 passed");
+        repository.run("git checkout -q source; rm -f new");
         assert!(
             repository.select("--changed HEAD").contains("never"),
             "{change}"
         );
-        repository.run("git checkout -q source; rm -f new");
     }
     repository.record("never 1 passed");
     assert!(!repository.select("--changed HEAD").contains("never"));
+}
+
+#[test]
+fn a_pass_is_outdated_by_an_edit_and_by_dropping_its_commit() {
+    let repository = ScenarioRepository::new();
+    repository.commit_a_change();
+    repository.record("late 30 passed");
+    assert_eq!(repository.select("--oldest 1"), "");
+    repository.run("echo edited >>source");
+    assert!(repository.select("--changed HEAD").contains("late"));
+    assert_eq!(repository.select("--oldest 1"), "late");
+    repository.run("git reset -q HEAD~; git checkout -q source");
+    assert_eq!(repository.select("--oldest 1"), "late");
 }
 
 #[test]
