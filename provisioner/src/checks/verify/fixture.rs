@@ -18,7 +18,10 @@ use crate::model::render::{images, registrar, volumes};
 use crate::model::stack::Stack;
 use crate::model::target::Remedy;
 
-/// How long pods may take to start.
+/// How long a healthy kubelet may take to notice a pod. After an outage of the API, client-go backs off for up to a minute
+/// before it repeats its watch, and again before it lists the pods.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long pods may then take to start.
 const START: Duration = Duration::from_secs(60);
 /// How long the namespace may take to be deleted.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -88,6 +91,7 @@ impl<'a> Fixture<'a> {
         if !workers.is_empty() {
             self.deploy(&workers)?;
         }
+        self.wait_for_kubelets()?;
         let addresses = self.wait_for_pods()?;
         for (index, worker) in workers.into_iter().enumerate() {
             let name = objects::probe_name(index);
@@ -238,6 +242,27 @@ impl<'a> Fixture<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Waits until each ready node has reported a status for its pods. [`Fixture::wait_for_pods`] reports those that have none.
+    fn wait_for_kubelets(&self) -> Result<()> {
+        let wait = self.site.poll(
+            &self.master,
+            "the kubelets to notice the test pods",
+            NOTICE_TIMEOUT,
+        );
+        wait.remaining(|| {
+            let mut pods = self.kube().list(&kube::pods().namespace(&self.namespace))?;
+            pods.retain(|pod| !pod.is_running && !pod.is_finished && pod.waiting_reason.is_none());
+            let nodes = self.kube().list(&kube::nodes())?;
+            Ok(nodes
+                .into_iter()
+                .filter(kube::Node::is_ready)
+                .map(|node| node.metadata.name)
+                .filter(|name| pods.iter().any(|pod| pod.node == *name))
+                .collect())
+        })
+        .map(drop)
     }
 
     /// The addresses of the pods that became ready, by name. The others are noted as failures.
