@@ -30,14 +30,14 @@ scenario_needs() {
     done
 }
 
-has_uncommitted_changes() { [ -n "$(git --git-dir=.git status --porcelain -- . ":!$SCENARIOS" 2>/dev/null)" ]; }
+uncommitted_changes() { git --git-dir=.git status --porcelain -- . ":!$SCENARIOS" 2>/dev/null; }
 
 # scenario_ages [REVISION]: prints `NAME SECONDS COMMIT AGE` for each scenario, oldest first. AGE is a number, or the reason why
 # the scenario is unproven. With a REVISION, only the commits up to it count.
 scenario_ages() {
     # Three dots also count the commits that a pass had and HEAD lacks, as after a reset.
     if [ $# = 0 ]; then range=...HEAD; else range=..$1; fi
-    if has_uncommitted_changes; then
+    if [ -n "$(uncommitted_changes)" ]; then
         say 'no scenario has passed with the uncommitted changes, which count as one commit' >&2
         uncommitted=1
     else
@@ -90,7 +90,8 @@ oldest_scenarios() {
 # Prints the commit that a run would prove, or nothing if the files or the bundle under test are not that commit's.
 commit_under_test() {
     [ -z "${GATEHOUSE_TEST_BUNDLE-}" ] || return 0
-    has_uncommitted_changes || git --git-dir=.git rev-parse --quiet --verify --short=12 HEAD 2>/dev/null || :
+    changes=$(uncommitted_changes) || return 0
+    [ -n "$changes" ] || git rev-parse --short=12 HEAD
 }
 
 # scenario_outcomes NAME...: reads a JUnit report, and prints `NAME SECONDS passed|failed` for each scenario that ran.
