@@ -195,7 +195,7 @@ impl Platform {
         self.edge().next().expect("an edge host is left")
     }
 
-    /// Cuts an edge host's power for good. The tenants' own commands continue through another.
+    /// Cuts an edge host's power for good. The tenants and the holders of their kubeconfigs continue through another.
     ///
     /// # Errors
     /// If it is off.
@@ -205,12 +205,12 @@ impl Platform {
             entries.retain(|it| it["name"] != name);
         }
         let new = self.router_address().to_string();
-        for file in TENANTS
-            .iter()
-            .flat_map(|it| [format!("{it}.hosts"), format!("{it}.curlrc")])
-        {
-            if let Ok(text) = fs::read_to_string(self.site.home.join(&file)) {
-                self.site.write(&file, &text.replace(&old, &new))?;
+        for entry in fs::read_dir(&self.site.home)? {
+            let path = entry?.path();
+            let extension = path.extension().unwrap_or_default();
+            if extension == "hosts" || extension == "curlrc" {
+                let text = fs::read_to_string(&path)?;
+                folder::write(&path, text.replace(&old, &new))?;
             }
         }
         self.site.host_mut(name).kill()
