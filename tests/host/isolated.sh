@@ -1,12 +1,16 @@
 #!/bin/sh
 # Cargo's target runner: `isolated.sh BINARY ARGUMENT...`, once for each test. A test of tests/ runs as root in mount, network and
-# PID namespaces of its own, and fails if it leaves anything there. Every other test runs as it is.
+# PID namespaces of its own, and fails if it leaves anything there. Every other test needs no root, but gets a network namespace if it has it:
+# a port that it has closed could otherwise be opened by a test that runs at the same time.
 set -eu
 
 case "${CARGO_PKG_NAME-} $* " in
     *' --list '*) exec "$@" ;;
     'gatehouse-tests '*) ;;
-    *) exec "$@" ;;
+    *)
+        [ -n "${GATEHOUSE_MAY_UNSHARE-}" ] || exec "$@"
+        exec unshare --net sh -c 'ip link set lo up && exec "$@"' sh "$@"
+        ;;
 esac
 [ "$(id -u)" = 0 ] || exec sudo --preserve-env "$0" "$@"
 [ $$ = 1 ] || exec unshare --mount --net --pid --uts --ipc --propagation private --fork --kill-child --mount-proc "$0" "$@"
