@@ -67,6 +67,7 @@ default_tier() {
     all=
     for each in $SUBJECTS; do subject "$each" && all="$all $needs"; done
     prepare "rustfmt nextest $all" --bins --examples --tests
+    export NEXTEST_PROFILE=all-subjects
     run_tests 'not binary_id(=gatehouse-tests::long) and not binary_id(=gatehouse-tests::drills)' --no-fail-fast
     stage 'doc tests' cargo test --locked --quiet --doc
 }
@@ -77,12 +78,12 @@ subject() {
         router) needs='edge guard postgres sshd haproxy:haproxy keepalived:keepalived ngtcp2-client:gtlsclient pebble:pebble' crates=router binaries='router nodeguard' ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge etcd hosts parts kubernetes' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
-        broker) needs='edge etcd glewlwyd' crates='broker client' binaries='provisioner provisioner-agent gatehouse' ;;
+        provisioner) needs='edge etcd hosts parts kubernetes' crates='deletion sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
+        broker) needs='edge etcd glewlwyd' crates='tenant-api broker client' binaries='provisioner provisioner-agent gatehouse' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner provisioner-agent gatehouse' ;;
-        fast) needs=openssl:openssl crates='config terminal daemon certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
+        fast) needs=openssl:openssl crates='config terminal daemon deletion tenant-api certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }
@@ -224,7 +225,7 @@ run_tests() { stage tests nextest "$@"; }
 # Property tests try the same inputs each time, unless PROPTEST_RNG_SEED says others. Most tests wait for most of their time,
 # so each core gets three slots. One more keeps the cores busy while clusters wait.
 nextest() {
-    programs=${programs-$target/debug} report=$root/target/nextest/default/junit.xml status=0
+    programs=${programs-$target/debug} report=$root/target/nextest/${NEXTEST_PROFILE-default}/junit.xml status=0
     rm -f "$report"
     env PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED-1}" NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc) + 1))}" \
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
