@@ -8,4 +8,5 @@ pub mod keepalived;
 pub mod nginx;
 pub mod pebble;
 pub mod postgres;
+pub mod seaweedfs;
 pub mod sshd;
