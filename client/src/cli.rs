@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use serde_json::Value;
+use tenant_api::{parse_point_name, parse_point_time};
 use terminal::cli::Documents;
 
 /// Order and manage your Kubernetes clusters
@@ -218,26 +219,53 @@ pub(crate) enum Volume {
     Backup {
         #[command(flatten)]
         target: Target,
+        /// Keep it under this name until you delete it; it counts against your quota
+        #[arg(long, value_parser = parse_point_name)]
+        name: Option<String>,
     },
     /// Restore claims from a restore point
     ///
-    /// Without --as, their data is replaced and their pods restart. A restore point is taken first.
-    Restore {
+    /// Without --as, their data is replaced and their pods restart, and a deleted claim is created again. The replaced data is kept
+    /// for a day, in an undo point. Claims that were captured together are restored together.
+    Restore(VolumeRestore),
+    /// Delete a named restore point
+    DeletePoint {
         #[command(flatten)]
         target: Target,
-        /// Claims to restore; list a database's claims together
-        #[arg(required = true, value_name = "NAMESPACE/NAME")]
-        claims: Vec<String>,
-        /// Use the newest restore point at or before this time, in UTC [default: the newest]
-        #[arg(long, value_name = "TIME")]
-        at: Option<String>,
-        /// Restore one claim into a new claim of this name
-        #[arg(long = "as", value_name = "NAME")]
-        name: Option<String>,
+        /// Name of the restore point
+        #[arg(value_parser = parse_point_name)]
+        name: String,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumeRestore {
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// Claims to restore
+    #[arg(required = true, value_name = "NAMESPACE/NAME")]
+    pub(crate) claims: Vec<String>,
+    /// Use the newest restore point at or before this time, in UTC; an undo point needs its exact time [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = parse_point_time)]
+    pub(crate) at: Option<String>,
+    /// Use the restore point with this name
+    #[arg(long, value_name = "NAME", conflicts_with = "at", value_parser = parse_point_name)]
+    pub(crate) point: Option<String>,
+    /// Restore one claim into a new claim of this name
+    #[arg(long = "as", value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// Leave out the claims that were captured together with these
+    #[arg(long, conflicts_with = "name")]
+    pub(crate) partial: bool,
+    /// Take no undo point, and delete the data that is replaced
+    #[arg(long, conflicts_with = "name")]
+    pub(crate) without_undo: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Subcommand)]

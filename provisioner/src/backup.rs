@@ -14,6 +14,7 @@ pub(crate) mod kept;
 pub(crate) mod platform;
 pub(crate) mod restic;
 pub(crate) mod secrets;
+pub(crate) mod store;
 pub(crate) mod take;
 pub(crate) mod trial;
 pub(crate) mod volumes;

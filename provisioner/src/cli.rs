@@ -251,7 +251,10 @@ fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
 pub fn main(version: &'static str) -> ExitCode {
     let end = match daemon::cli::parse::<Cli>(version).command {
         Command::Host(command) => return command.run(),
-        command => execute(command, Scope::Cluster),
+        command => {
+            deletion::set_fallback_log(|line| output::complain(&format!("{line}\n")));
+            execute(command, Scope::Cluster)
+        }
     };
     match end {
         Ok(code) => ExitCode::from(code),

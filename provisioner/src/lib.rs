@@ -31,3 +31,6 @@ pub mod operations;
 mod service;
 
 pub mod cli;
+
+#[cfg(feature = "test-util")]
+pub use self::backup::volumes::simulation;

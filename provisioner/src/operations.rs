@@ -36,6 +36,11 @@ pub use self::maintain::{MaintainOptions, maintain};
 pub use self::move_volume::{VolumeTarget, move_volume};
 pub use self::plan::{Departures, Preview, plan};
 pub use self::restore::{ClaimRestore, RestoreOptions, RestoredVolumes, restore, restore_claims};
+pub(crate) use self::restore::{
+    claims::{ClaimRestoreOptions, restore_claims_with},
+    rescue::rescue_claims,
+    restore_with,
+};
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use self::verify::{VerifyOptions, verify};
 pub use crate::checks::verify::{Check, Outcome};

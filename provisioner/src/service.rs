@@ -14,13 +14,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use broker::driver::{
     BackupReport, BackupRules, Context, Credentials, Driver, Report, RestorePoint, Target,
+    VolumeChange,
 };
 use broker::hosts::pool::Pool;
 use broker::model::clock::Millis;
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::infrastructure::{PoolState, RouterState};
 use broker::model::parameters::Access;
-use broker::model::record::{Binding, VolumeRequest};
+use broker::model::record::Binding;
 use broker::model::traffic::Reading;
 use broker::service::Service;
 use clap::ValueEnum as _;
@@ -28,6 +29,7 @@ use config::broker::BrokerConfig;
 use config::cluster::{ClusterSpec, Registry};
 use config::plans::Plan;
 use config::pool::PoolFile;
+use deletion::{Expiry, Reason};
 use registry_client::Proof;
 
 use self::session::Session;
@@ -187,10 +189,23 @@ impl Driver for Provisioner {
     fn change_volumes(
         &self,
         target: &Target,
-        request: &VolumeRequest,
+        change: &VolumeChange<'_>,
         context: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
-        self.fulfil(target, request, context)
+        self.fulfil(target, change, context)
+    }
+
+    fn rescue_volumes(
+        &self,
+        target: &Target,
+        node: &str,
+        claims: &[String],
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        let wanted = wanted(target)?;
+        let backup = self.newest_volumes(target);
+        Session::open(self, target, context)?
+            .run(|it| operations::rescue_claims(&wanted, backup, node, claims, it))
     }
 
     fn restore_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure> {
@@ -237,7 +252,14 @@ impl Driver for Provisioner {
         let spec = parse(&file.to_string(), target)?;
         let bundle = operations::Bundle::open(&spec.bundle.clone().unwrap_or_default())
             .map_err(Error::invalid);
-        let purged = bundle.and_then(|it| backup::purge_volumes(&volumes, &spec, &it));
+        let purged = bundle.and_then(|it| {
+            Ok(backup::delete_repository(
+                &volumes,
+                &spec,
+                &it,
+                Reason::Expired(Expiry::Retention),
+            )?)
+        });
         purged.map_err(|it| {
             Failure::new(
                 FailureKind::Step,

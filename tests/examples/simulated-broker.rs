@@ -16,11 +16,11 @@ use age::secrecy::ExposeSecret as _;
 use anyhow::{Context as _, Result, bail};
 use broker::driver::{
     BackupReport, BackupRules, Context, Credentials, Driver, Report, RestorePoint, Target,
+    VolumeChange,
 };
 use broker::hosts::provider::NO_CAPACITY;
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::parameters::Access;
-use broker::model::record::VolumeRequest;
 use broker::service::Service;
 use daemon::logging::{self, LogFormat};
 use serde::de::DeserializeOwned;
@@ -141,9 +141,22 @@ impl Driver for Simulated {
     fn change_volumes(
         &self,
         _: &Target,
-        _: &VolumeRequest,
+        _: &VolumeChange<'_>,
         _: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
+        Err(Failure::new(
+            FailureKind::Rejected,
+            "the cluster has no volumes",
+        ))
+    }
+
+    fn rescue_volumes(
+        &self,
+        _: &Target,
+        _: &str,
+        _: &[String],
+        _: &dyn Context,
+    ) -> Result<(), Failure> {
         Err(Failure::new(
             FailureKind::Rejected,
             "the cluster has no volumes",

@@ -123,10 +123,12 @@ impl Account {
     }
 }
 
-fn span(seconds: u64) -> String {
+pub(super) fn span(seconds: u64) -> String {
     match seconds {
         172_800.. => format!("{} days", seconds / 86_400),
         7200.. => format!("{} hours", seconds / 3600),
-        _ => format!("{} minutes", seconds / 60),
+        120.. => format!("{} minutes", seconds / 60),
+        1 => "1 second".to_owned(),
+        _ => format!("{seconds} seconds"),
     }
 }

@@ -1,45 +1,154 @@
 //! `volume`.
 
+mod plan;
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
-use tenant_api::{Update, Volumes};
+use tenant_api::{PointSelector, Update, Volumes};
 
+use self::plan::RestorePlan;
 use super::Account;
-use crate::cli::{Target, Volume};
-use crate::output::{self, or_dash, table};
+use super::clusters::span;
+use crate::cli::{Target, Volume, VolumeRestore};
+use crate::output::{self, or_dash, progress, table};
 use crate::prompt;
+
+/// How long a list waits for the check that finds new claims.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Account {
     pub(super) fn volume(&self, command: Volume) -> Result<()> {
         match command {
             Volume::List { cluster, claim } => self.list_volumes(&cluster, claim.as_deref()),
-            Volume::Backup { target } => self.request(&target, [("back_up_volumes", json!(true))]),
-            Volume::Restore {
-                target,
-                claims,
-                at,
-                name,
-                yes,
-            } => {
-                ensure!(
-                    name.is_none() || claims.len() == 1,
-                    "--as takes one claim: restore each in its own command"
-                );
-                let warning = format!(
-                    "This replaces the data of {}, and restarts the pods that use it.",
-                    claims.join(", ")
-                );
-                prompt::confirm(yes || name.is_some(), &warning, "yes")?;
-                let claims = claims
-                    .iter()
-                    .map(|it| json!({"claim": it, "as": name}))
-                    .collect();
-                let time = at.map(|it| ("backup", json!(it)));
+            Volume::Backup { target, name } => {
+                let name = name.map(|name| ("restore_point", json!(name)));
                 self.request(
                     &target,
-                    [("restore_volumes", claims)].into_iter().chain(time),
+                    [("back_up_volumes", json!(true))].into_iter().chain(name),
                 )
             }
+            Volume::Restore(arguments) => self.restore_volumes(&arguments),
+            Volume::DeletePoint { target, name, yes } => {
+                prompt::confirm(
+                    yes,
+                    &format!("This deletes the restore point {name}."),
+                    "yes",
+                )?;
+                self.request(&target, [("delete_restore_point", json!(name))])
+            }
+        }
+    }
+
+    fn restore_volumes(&self, arguments: &VolumeRestore) -> Result<()> {
+        let VolumeRestore {
+            target,
+            claims,
+            name,
+            ..
+        } = arguments;
+        ensure!(
+            name.is_none() || claims.len() == 1,
+            "--as takes one claim: restore each in its own command"
+        );
+        let named = arguments.point.clone().map(PointSelector::Named);
+        let selector = named
+            .or(arguments.at.clone().map(PointSelector::At))
+            .unwrap_or(PointSelector::Newest);
+        let before: Volumes = self.get(&[&target.cluster, "volumes"])?;
+        let plan = RestorePlan::new(
+            &target.cluster,
+            &before.volumes,
+            claims,
+            &selector,
+            name.is_none() && !arguments.partial,
+        )?;
+        for line in plan.describe(claims, name.as_deref()) {
+            progress(&line);
+        }
+        let warning = match arguments.without_undo {
+            true => "This restarts the pods, and deletes the current data for good.",
+            false => "This restarts the pods. The current data is kept for a day.",
+        };
+        prompt::confirm(arguments.yes || name.is_some(), warning, "yes")?;
+        let claims = plan
+            .0
+            .iter()
+            .map(|(volume, _)| json!({"claim": volume.claim, "as": name}));
+        let point = match &arguments.point {
+            Some(name) => ("restore_point", json!(name)),
+            None => ("backup", json!(plan.exact_time())),
+        };
+        let mut parameters = vec![("restore_volumes", claims.collect()), point];
+        parameters.extend(
+            arguments
+                .partial
+                .then_some(("partial_restore", json!(true))),
+        );
+        parameters.extend(
+            arguments
+                .without_undo
+                .then_some(("without_undo", json!(true))),
+        );
+        let result = self.request(target, parameters);
+        self.show_undo_commands(&target.cluster, &plan);
+        result
+    }
+
+    /// Names the undo points that have appeared since the plan was made.
+    fn show_undo_commands(&self, cluster: &str, plan: &RestorePlan<'_>) {
+        // The restore's own result matters more than this error, and `volume list` has the same times.
+        let Ok(Volumes { volumes, .. }) = self.get(&[cluster, "volumes"]) else {
+            return;
+        };
+        let mut claims_by_time = BTreeMap::<_, Vec<&str>>::new();
+        for (before, _) in &plan.0 {
+            let after = volumes.iter().filter(|volume| volume.claim == before.claim);
+            let mut points = after.flat_map(|volume| &volume.restore_points);
+            // If an attempt was repeated, the oldest is the one with the original data.
+            if let Some(undo) = points.rfind(|point| {
+                point.undo
+                    && before
+                        .restore_points
+                        .iter()
+                        .all(|old| old.time != point.time)
+            }) {
+                claims_by_time
+                    .entry(&undo.time)
+                    .or_default()
+                    .push(&before.claim);
+            }
+        }
+        for (time, claims) in claims_by_time {
+            progress(&format!(
+                "To undo this within a day: gatehouse volume restore {cluster} {} --at {time}",
+                claims.join(" ")
+            ));
+        }
+    }
+
+    /// Waits for a current check, unless the wanted claim is known already.
+    fn current_volumes(&self, cluster: &str, claim: Option<&str>) -> Result<Volumes> {
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        loop {
+            let listed: Volumes = self.get(&[cluster, "volumes"])?;
+            if !listed.stale
+                || listed
+                    .volumes
+                    .iter()
+                    .any(|volume| Some(&*volume.claim) == claim)
+            {
+                return Ok(listed);
+            } else if Instant::now() >= deadline {
+                progress(
+                    "warning: the cluster's check has not finished, so new claims may be missing",
+                );
+                return Ok(listed);
+            }
+            thread::sleep(Duration::from_secs(1));
         }
     }
 
@@ -62,7 +171,7 @@ impl Account {
     }
 
     fn list_volumes(&self, cluster: &str, claim: Option<&str>) -> Result<()> {
-        let Volumes { volumes } = self.get(&[cluster, "volumes"])?;
+        let Volumes { volumes, .. } = self.current_volumes(cluster, claim)?;
         if let Some(claim) = claim {
             let volume = volumes.iter().find(|it| it.claim == claim);
             let volume = volume.with_context(|| format!("{claim} has no volume and no restore point: see `gatehouse volume list {cluster}`"))?;
@@ -70,12 +179,18 @@ impl Account {
                 [
                     it.time.clone(),
                     format!("{} MiB", it.bytes.div_ceil(1 << 20)),
+                    or_dash(it.age_seconds.map(span).as_ref()),
+                    it.note(),
                 ]
             });
-            return output::result(self.json, volume, |_| table(["TIME", "SIZE"], rows));
+            return output::result(self.json, volume, |_| {
+                table(["TIME", "SIZE", "AGE", "NOTE"], rows)
+            });
         }
         let rows = volumes.iter().map(|it| {
-            let newest = it.restore_points.first().map(|it| &it.time);
+            let newest = PointSelector::Newest
+                .select(&it.restore_points)
+                .map(|it| &it.time);
             [
                 it.claim.clone(),
                 or_dash(it.node.as_ref()),

@@ -6,6 +6,7 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+mod headroom;
 mod sparse;
 pub mod stream;
 mod system;

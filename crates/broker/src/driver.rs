@@ -15,12 +15,12 @@ use crate::model::failure::Failure;
 use crate::model::infrastructure::{PoolState, RouterState};
 use crate::model::parameters::Access;
 use crate::model::record::Drift;
-use crate::model::record::{Domain, Host, System, VolumeRequest};
+use crate::model::record::{Domain, Host, System};
 use crate::model::traffic::Reading;
 
 pub use cluster_file::is_immutable;
 pub(crate) use cluster_file::{in_file, target};
-pub use volumes::{BackupReport, BackupRules, RestorePoint, VolumeResult};
+pub use volumes::{BackupReport, BackupRules, RestorePoint, VolumeChange, VolumeResult};
 
 /// Works on the hosts of clusters.
 pub trait Driver: Send + Sync {
@@ -83,16 +83,29 @@ pub trait Driver: Send + Sync {
         context: &dyn Context,
     ) -> Result<BackupReport, Failure>;
 
-    /// Restores or converts volumes. A restore has its time set.
+    /// Restores or converts volumes, names the restore point that was just added, or deletes a name.
     ///
     /// # Errors
     /// [`Rejected`](crate::model::failure::FailureKind::Rejected) if the request cannot be fulfilled. Returns a notice with the age of each restored claim's data.
     fn change_volumes(
         &self,
         target: &Target,
-        request: &VolumeRequest,
+        change: &VolumeChange<'_>,
         context: &dyn Context,
     ) -> Result<Vec<String>, Failure>;
+
+    /// Moves or restores the volumes of these claims from a worker that is down, which stays in the cluster. It calls
+    /// [`Context::confirm_removal`] just before they leave.
+    ///
+    /// # Errors
+    /// If any of them stays.
+    fn rescue_volumes(
+        &self,
+        target: &Target,
+        node: &str,
+        claims: &[String],
+        context: &dyn Context,
+    ) -> Result<(), Failure>;
 
     /// Lists the restore points of a cluster's volumes, without contacting a host.
     ///
@@ -244,6 +257,8 @@ pub struct Report {
     pub portable: BTreeMap<String, Vec<String>>,
     /// Of those, the ones that would be restored, with the times of their backups.
     pub rollbacks: BTreeMap<String, BTreeMap<String, Millis>>,
+    /// For each node that is down: the groups of portable claims that have room elsewhere, and whose pods need no other claim on it.
+    pub separable: BTreeMap<String, Vec<Vec<String>>>,
     /// The claims that should have backups.
     pub protected: Vec<String>,
     /// The nodes for whose portable volumes the other workers have no room.

@@ -10,6 +10,7 @@ mod hosts;
 mod live;
 mod order;
 mod replace;
+mod rescue;
 mod rollout;
 mod session;
 mod volumes;

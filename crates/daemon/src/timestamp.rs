@@ -18,20 +18,6 @@ pub fn rfc3339_seconds(time: SystemTime) -> String {
     format!("{:.19}Z", rfc3339(time))
 }
 
-/// Whether text has the form of [`rfc3339_seconds`], up to its day, hour, minute, second or end.
-#[must_use]
-pub fn is_rfc3339_prefix(text: &str) -> bool {
-    let form = text.replace(|it: char| it.is_ascii_digit(), "0");
-    let fields = text
-        .split(['-', 'T', ':'])
-        .skip(1)
-        .map(|it| it.trim_end_matches('Z').parse());
-    let mut limits = fields.zip([1..=12_u8, 1..=31, 0..=23, 0..=59, 0..=59]);
-    [10, 13, 16, 19, 20].contains(&text.len())
-        && "0000-00-00T00:00:00Z".starts_with(&form)
-        && limits.all(|(number, range)| number.is_ok_and(|it| range.contains(&it)))
-}
-
 /// `2026-11-23`, in UTC.
 #[must_use]
 pub fn date(time: SystemTime) -> String {
@@ -92,16 +78,5 @@ mod tests {
         assert_eq!(at(951_868_799), "2000-02-29T23:59:59.000000Z");
         assert_eq!(at(4_107_542_399), "2100-02-28T23:59:59.000000Z");
         assert_eq!(at(4_107_542_400), "2100-03-01T00:00:00.000000Z");
-    }
-
-    #[test]
-    fn a_prefix_is_the_start_of_a_real_time() {
-        let texts = [
-            "2026-12-24",
-            "2026-12-24T10:15:00Z",
-            "2026-13-45",
-            "2026-12-24T24",
-        ];
-        assert_eq!(texts.map(is_rfc3339_prefix), [true, true, false, false]);
     }
 }

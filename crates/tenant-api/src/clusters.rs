@@ -229,6 +229,9 @@ pub struct DnsRecord {
 pub struct Volumes {
     /// By claim, including deleted claims that have restore points.
     pub volumes: Vec<Volume>,
+    /// Whether the last check is older than 30 seconds, so that a new claim may be missing. A new check is then due.
+    #[serde(default)]
+    pub stale: bool,
 }
 
 /// A claim's volume.
@@ -239,14 +242,5 @@ pub struct Volume {
     /// The node on which the last check found it.
     pub node: Option<String>,
     /// Newest first.
-    pub restore_points: Vec<RestorePoint>,
-}
-
-/// A volume's data at one time.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct RestorePoint {
-    /// The value for the parameter `backup`.
-    pub time: String,
-    /// The approximate size of the data.
-    pub bytes: u64,
+    pub restore_points: Vec<crate::RestorePoint>,
 }

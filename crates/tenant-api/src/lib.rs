@@ -8,6 +8,7 @@ mod clusters;
 mod credentials;
 mod extensible;
 mod login;
+mod restore_points;
 mod traffic;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ pub use self::clusters::*;
 pub use self::credentials::*;
 pub use self::extensible::Extensible;
 pub use self::login::*;
+pub use self::restore_points::*;
 pub use self::traffic::*;
 
 /// The parameters of an order, as the plan's schema describes them.

@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, ensure};
 use daemon::files::Replacement;
 use daemon::timestamp::rfc3339;
+use deletion::{Asset, Deletion, Expiry, Reason};
 
 /// How many backups of one cluster stay in a folder.
 pub(super) const KEPT: usize = 7;
@@ -84,7 +85,14 @@ fn forget_old(folder: &Path, cluster: &str, new: &Path) -> io::Result<()> {
     }
     others.sort();
     let mut old = others.iter().rev().skip(KEPT - 1);
-    old.try_for_each(fs::remove_file)
+    old.try_for_each(|file| {
+        Deletion::decide(
+            Asset::BackupFile,
+            file.display(),
+            Reason::Expired(Expiry::Retention),
+        )?
+        .remove_file(file)
+    })
 }
 
 /// Whether [`folder`] gives such a name to this cluster's backups. Those of `acme-2` begin as those of `acme` do.

@@ -8,6 +8,7 @@ use agent::component::Shared;
 use agent::layout;
 use agent::protocol::{NewFile, Request, Source};
 use anyhow::{Context as _, Result, bail};
+use deletion::{Asset, Deletion, Expiry, Reason};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -52,6 +53,9 @@ pub(crate) fn keep(site: &Site<'_>, master: &str) -> Result<()> {
     site.run(master, &["rm", "-f", &new], "")?;
     let (manifest, keys) = save(site, master, &new)?;
     let description = serde_json::to_string(&Description::new(manifest, keys))?;
+    let name = format!("{master}:{SNAPSHOT} of any earlier change");
+    let _replacement =
+        Deletion::decide(Asset::BackupFile, name, Reason::Expired(Expiry::Retention))?;
     // The old description must never describe the new snapshot.
     site.run(master, &["rm", "-f", DESCRIPTION], "")?;
     site.run(master, &["mv", &new, SNAPSHOT], "")?;

@@ -1,28 +1,27 @@
 //! A restic repository. restic runs on this machine, so no worker has the repository's address, password or credentials.
 
-use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Read, Write};
+mod snapshots;
+
+use std::fs::OpenOptions;
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{self, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use agent::layout;
 use anyhow::{Context as _, Result, ensure};
 use config::cluster::{ClusterSpec, S3};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use zeroize::Zeroizing;
 
+use super::store::SnapshotStore;
 use crate::host::environment::CancelToken;
 use crate::host::remote::Pipe;
 use crate::model::bundle::Bundle;
-use crate::model::catalog::{Entry, VolumeBackup};
+use crate::model::catalog::VolumeBackup;
 
-/// The one file of a snapshot: a tar archive, or a stream of `btrfs send`.
-const ARCHIVE: &str = "/volume.tar";
-const STREAM: &str = "/volume.btrfs";
 /// restic's exit code, since 0.17, if the repository does not exist.
 const NO_REPOSITORY: i32 = 10;
 /// What restic may need of this process's environment. Other variables could select other credentials.
@@ -36,21 +35,17 @@ const INHERITED: [&str; 7] = [
     "GOMAXPROCS",
 ];
 
+#[derive(Clone)]
 pub(crate) struct Restic {
     binary: PathBuf,
-    scratch: TempDir,
+    scratch: Arc<TempDir>,
+    /// The path or URL of the first generation.
     repository: PathBuf,
+    generation: u32,
     password: Zeroizing<String>,
     s3: Option<S3>,
     quota: u64,
     cancel: CancelToken,
-}
-
-/// restic's summary of a new snapshot.
-#[derive(Deserialize)]
-pub(super) struct Stored {
-    pub snapshot_id: String,
-    pub data_added_packed: u64,
 }
 
 impl Restic {
@@ -74,7 +69,8 @@ impl Restic {
         };
         Ok(Self {
             binary,
-            scratch,
+            scratch: Arc::new(scratch),
+            generation: 0,
             repository,
             password: backup.password.clone(),
             s3,
@@ -117,7 +113,8 @@ impl Restic {
         let (quota, cancel) = (10 << 40, cancel.clone());
         Ok(Self {
             binary,
-            scratch,
+            scratch: Arc::new(scratch),
+            generation: 0,
             repository,
             password,
             s3,
@@ -126,222 +123,62 @@ impl Restic {
         })
     }
 
-    /// The size of a local repository's data files. Unlike restic, it takes no time to derive a key.
-    pub(super) fn pack_bytes(&self) -> Option<u64> {
-        let directories = fs::read_dir(self.repository.join("data"))
-            .ok()
-            .filter(|_| self.s3.is_none())?;
-        let packs = directories
-            .flatten()
-            .flat_map(|it| fs::read_dir(it.path()))
-            .flatten();
-        Some(
-            packs
-                .filter_map(|it| Some(it.ok()?.metadata().ok()?.len()))
-                .sum(),
-        )
+    /// Uses another binary than that of the host or the bundle.
+    #[cfg(feature = "test-util")]
+    pub(super) fn with_binary(self, binary: PathBuf) -> Self {
+        Self { binary, ..self }
     }
 
-    /// The IDs of all snapshots. `None` if the repository does not exist.
-    pub(super) fn snapshots(&self) -> Result<Option<BTreeSet<String>>> {
-        let mut pipe = self.start(&["list", "snapshots", "--no-lock"])?;
-        match output(&mut pipe) {
-            Err(_) if pipe.exit_code()? == Some(NO_REPOSITORY) => Ok(None),
-            result => Ok(Some(
-                pipe.finish(result)?.lines().map(str::to_owned).collect(),
-            )),
+    pub(crate) fn as_store(&self) -> &dyn SnapshotStore {
+        self
+    }
+
+    pub(super) fn with_generation(&self, generation: u32) -> Self {
+        Self {
+            generation,
+            ..self.clone()
         }
     }
 
-    /// Checks that these snapshots exist.
-    pub(crate) fn require<'a>(&self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<()> {
-        let place = self.repository.display();
-        let found = self.snapshots()?.with_context(|| {
-            format!("the volumes' data is not at {place}: put it there, or use --volume-directory")
-        })?;
-        for entry in entries {
-            ensure!(
-                entry.parts().iter().all(|it| found.contains(it.0)),
-                "{place} no longer has the data of {}: use a newer backup, or --newest-volumes",
-                entry.source.claim
-            );
+    fn path(&self) -> PathBuf {
+        let mut path = self.repository.clone().into_os_string();
+        if self.generation > 0 {
+            path.push(format!("-{}", self.generation));
         }
-        Ok(())
-    }
-
-    /// Checks the repository's structure, and reads the `n`th of `parts` parts of its data. `Some`: it is damaged, with these packs.
-    pub(super) fn find_damage(&self, subset: Option<(u64, u64)>) -> Result<Option<Vec<String>>> {
-        #[derive(Deserialize)]
-        struct Summary {
-            broken_packs: Option<Vec<String>>,
-        }
-        let subset = subset.map(|(n, parts)| format!("--read-data-subset={n}/{parts}"));
-        let arguments = ["check", "--no-lock", "--json"]
-            .into_iter()
-            .chain(subset.as_deref());
-        let mut pipe = self.start(&Vec::from_iter(arguments))?;
-        pipe.allow(self.quota);
-        pipe.close_input();
-        let text = io::read_to_string(&mut pipe)?;
-        let result = match pipe.exit_code()? {
-            Some(0) => Ok(None),
-            // restic 0.17 prints no summary.
-            Some(1) => Ok(Some(
-                summary::<Summary>(&text)
-                    .ok()
-                    .and_then(|it| it.broken_packs)
-                    .unwrap_or_default(),
-            )),
-            _ => Err(anyhow::anyhow!("restic failed")),
-        };
-        pipe.finish(result)
-    }
-
-    /// Drops what cannot be read, so that no new snapshot refers to it. A snapshot that needed it gets another ID.
-    pub(super) fn repair(&self, packs: &[String]) -> Result<()> {
-        self.run(&["unlock"])?;
-        self.run(&["repair", "index"])?;
-        if !packs.is_empty() {
-            self.run(&Vec::from_iter(
-                ["repair", "packs"]
-                    .into_iter()
-                    .chain(packs.iter().map(String::as_str)),
-            ))?;
-        }
-        self.run(&["repair", "snapshots", "--forget"]).map(drop)
-    }
-
-    pub(super) fn init(&self) -> Result<()> {
-        self.run(&["init"]).map(drop)
-    }
-
-    /// The bytes that these snapshots take together.
-    pub(super) fn size(&self, snapshots: &BTreeSet<&str>) -> Result<u64> {
-        #[derive(Deserialize)]
-        struct Stats {
-            total_size: u64,
-        }
-        if snapshots.is_empty() {
-            return Ok(0);
-        }
-        let arguments = ["stats", "--no-lock", "--json", "--mode=raw-data"].into_iter();
-        let output = self.run(&Vec::from_iter(
-            arguments.chain(snapshots.iter().map(|it| short(it))),
-        ))?;
-        Ok(summary::<Stats>(&output)?.total_size)
-    }
-
-    /// Deletes these snapshots, and all data that no snapshot needs.
-    pub(super) fn prune(&self, snapshots: &BTreeSet<String>) -> Result<()> {
-        // Only stale locks, as a killed run leaves them.
-        self.run(&["unlock"])?;
-        if !snapshots.is_empty() {
-            self.run(&Vec::from_iter(
-                ["forget"]
-                    .into_iter()
-                    .chain(snapshots.iter().map(|it| short(it))),
-            ))?;
-        }
-        self.run(&["prune"]).map(drop)
-    }
-
-    /// Deletes all snapshots.
-    pub(crate) fn clear(&self) -> Result<()> {
-        self.snapshots()?.map_or(Ok(()), |it| self.prune(&it))
-    }
-
-    /// Makes a snapshot of what `produce` writes, unless that fails.
-    pub(super) fn store<T>(
-        &self,
-        tag: &str,
-        is_stream: bool,
-        produce: impl FnOnce(&mut dyn Write) -> Result<T>,
-    ) -> Result<(T, Stored)> {
-        let mut pipe = self.start(&[
-            "backup",
-            "--json",
-            "--force",
-            "--stdin",
-            "--stdin-filename",
-            file(is_stream),
-            &format!("--tag={tag}"),
-        ])?;
-        let result =
-            produce(&mut pipe).and_then(|value| Ok((value, summary(&output(&mut pipe)?)?)));
-        pipe.finish(result)
-    }
-
-    /// Passes the file of one of an entry's snapshots to `consume`, which must read all of it.
-    pub(crate) fn read(
-        &self,
-        entry: &Entry,
-        snapshot: &str,
-        consume: impl FnOnce(&mut dyn Read) -> Result<()>,
-    ) -> Result<()> {
-        let mut pipe = self.start(&[
-            "dump",
-            "--no-lock",
-            "--",
-            snapshot,
-            file(!entry.links.is_empty()),
-        ])?;
-        consume(&mut pipe)?;
-        let result = output(&mut pipe).map(drop);
-        pipe.finish(result)
-    }
-
-    /// Reads all of an entry's snapshots, and compares them with what the worker sent.
-    pub(crate) fn verify(&self, entry: &Entry) -> Result<()> {
-        entry
-            .parts()
-            .into_iter()
-            .try_for_each(|it| self.verify_part(entry, it))
-    }
-
-    pub(super) fn verify_part(
-        &self,
-        entry: &Entry,
-        (snapshot, digest): (&str, &str),
-    ) -> Result<()> {
-        let mut hasher = blake3::Hasher::new();
-        self.read(entry, snapshot, |it| {
-            Ok(hasher.update_reader(it).map(drop)?)
-        })?;
-        ensure!(
-            hasher.finalize().to_string() == digest,
-            "the data does not match its checksum"
-        );
-        Ok(())
+        path.into()
     }
 
     pub(super) fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut pipe = self.start(arguments)?;
-        // A prune may rewrite much of the repository.
+        // Its work does not pass through the pipe.
         pipe.allow(self.quota / 10);
         let result = output(&mut pipe);
         pipe.finish(result)
     }
 
-    /// Whether the repository exists. restic itself would retry a wrong address or bucket for 15 minutes.
-    pub(super) fn probe(&self) -> Result<bool> {
+    /// Starts a command that only opens and lists. restic itself would retry a wrong address or bucket for 15 minutes.
+    fn start_briefly(&self, arguments: &[&str]) -> Result<Pipe> {
         let mut command = Command::new("timeout");
         command.arg("60").arg(&self.binary);
-        let mut pipe = self.start_with(command, &["cat", "config", "--no-lock"])?;
-        match output(&mut pipe) {
-            Err(_) if pipe.exit_code()? == Some(NO_REPOSITORY) => Ok(false),
-            result => pipe
-                .finish(result)
-                .map(|_| true)
-                .map_err(|it| anyhow::anyhow!(first_cause(&format!("{it:#}")))),
-        }
-        .with_context(|| format!("cannot open {}", self.repository.display()))
+        Pipe::start(self.command(command, arguments)?, &self.cancel)
+    }
+
+    fn finish_briefly<T>(&self, pipe: Pipe, result: Result<T>) -> Result<T> {
+        let result = pipe.finish(result);
+        self.cancel.check()?;
+        result
+            .map_err(|it| anyhow::anyhow!(first_cause(&format!("{it:#}"))))
+            .with_context(|| format!("cannot open {}", self.location()))
     }
 
     pub(super) fn start(&self, arguments: &[&str]) -> Result<Pipe> {
-        self.start_with(Command::new(&self.binary), arguments)
+        Pipe::start(
+            self.command(Command::new(&self.binary), arguments)?,
+            &self.cancel,
+        )
     }
 
-    fn start_with(&self, mut command: Command, arguments: &[&str]) -> Result<Pipe> {
+    fn command(&self, mut command: Command, arguments: &[&str]) -> Result<Command> {
         command
             .args(["--quiet", "--no-cache", "--retry-lock=1m"])
             .args(arguments)
@@ -350,10 +187,9 @@ impl Restic {
                 std::env::vars_os()
                     .filter(|(name, _)| INHERITED.iter().any(|it| name.eq_ignore_ascii_case(it))),
             )
-            // `repair packs` saves copies there.
             .current_dir(self.scratch.path())
             .env("TMPDIR", self.scratch.path())
-            .env("RESTIC_REPOSITORY", &self.repository)
+            .env("RESTIC_REPOSITORY", self.path())
             .env("RESTIC_PASSWORD", &*self.password);
         if let Some(s3) = &self.s3 {
             command.envs(credentials(s3)?).envs(
@@ -364,7 +200,7 @@ impl Restic {
                     .map(|it| ("RESTIC_CACERT", it)),
             );
         }
-        Pipe::start(command, &self.cancel)
+        Ok(command)
     }
 }
 
@@ -428,15 +264,6 @@ fn parse_credentials(text: &str) -> Option<Vec<(&'static str, String)>> {
             .chain(variable("AWS_SESSION_TOKEN"))
             .collect(),
     )
-}
-
-fn file(is_stream: bool) -> &'static str {
-    if is_stream { STREAM } else { ARCHIVE }
-}
-
-/// A unique prefix of an ID. The IDs of 500 volumes' snapshots then fit on a command line.
-fn short(snapshot: &str) -> &str {
-    snapshot.get(..12).unwrap_or(snapshot)
 }
 
 fn output(pipe: &mut Pipe) -> Result<String> {

@@ -3,33 +3,43 @@
 
 mod capture;
 mod chain;
+mod condition;
 mod index;
+pub(crate) mod names;
 mod outcome;
+mod pass;
 pub(crate) mod points;
 mod quota;
 mod repository;
+mod retention;
+#[cfg(feature = "test-util")]
+pub mod simulation;
 pub(crate) mod sources;
+pub(crate) mod undo;
+mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use agent::storage::jobs::Job;
 use agent::storage::volume;
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use zeroize::Zeroizing;
 
-use self::capture::{Depth, Fault, Reader};
+use self::capture::Reader;
 use self::index::Index;
-pub use self::index::Retention;
 pub use self::outcome::{VolumeFailure, VolumeOutcome, VolumesOutcome};
+use self::pass::Pass;
 use self::quota::Limit;
 pub use self::quota::SharedQuota;
 use self::repository::{Check, Repository};
+pub use self::retention::Retention;
+use self::undo::UndoWriter;
+use self::workers::{SiteWorkers, Workers as _};
 use super::restic::Restic;
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
 use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
-use crate::model::error::Error;
 use crate::model::kube;
 use crate::model::render::etcd::etcdctl;
 
@@ -60,8 +70,7 @@ pub struct VolumeOptions {
 pub(crate) struct Run<'a> {
     site: &'a Site<'a>,
     options: VolumeOptions,
-    /// Whether this machine is a master.
-    is_scheduled: bool,
+    workers: SiteWorkers<'a>,
     /// `None` if the API does not respond.
     sources: Option<Vec<Source>>,
     repository: Option<Repository>,
@@ -78,7 +87,7 @@ impl<'a> Run<'a> {
         Self {
             site,
             options,
-            is_scheduled,
+            workers: SiteWorkers { site, is_scheduled },
             sources,
             repository: None,
             outcome: VolumesOutcome::default(),
@@ -98,7 +107,7 @@ impl<'a> Run<'a> {
             .is_some_and(|it| it.1 == Retention::Point);
         if sources.is_empty() && (is_point || directory.as_ref().is_none_or(|it| !it.0.exists())) {
             // Later restore points need a backup file with their password.
-            let has_points = self.is_scheduled && !is_point;
+            let has_points = self.workers.is_scheduled && !is_point;
             let password = has_points.then(|| self.password(master)).transpose()?;
             return Ok(password.map(|password| VolumeBackup {
                 catalog: Catalog::default(),
@@ -106,7 +115,9 @@ impl<'a> Run<'a> {
                 directory: PathBuf::new(),
             }));
         }
-        let bundle = (!self.is_scheduled).then(|| self.bundle()).transpose();
+        let bundle = (!self.workers.is_scheduled)
+            .then(|| self.bundle())
+            .transpose();
         // Clusters with only static volumes may have an older bundle.
         let is_supported = bundle.is_ok() || !sources.iter().all(Source::is_static);
         let Some((directory, retention)) = directory.filter(|_| is_supported) else {
@@ -130,11 +141,10 @@ impl<'a> Run<'a> {
             }
             opened => opened?,
         };
-        if repository.was_repaired {
-            self.outcome.was_repaired = true;
-            site.environment.notice("warning: the volumes' repository was damaged and is repaired; some earlier backups may be lost: check its disk");
-        }
-        if let (None, Some(newest)) = (&self.sources, repository.records().next()) {
+        if let (None, Some(newest)) = (
+            &self.sources,
+            repository.records().find(|record| record.is_complete()),
+        ) {
             sources::complete(&mut sources, &newest.catalog);
         }
         if self.options.is_final {
@@ -168,12 +178,23 @@ impl<'a> Run<'a> {
             self.options.is_final,
             &mut repository,
         )?;
+        self.outcome.was_repaired = repository.report_damage();
         repository.close()?;
+        for warning in &repository.warnings {
+            tracing::warn!(
+                cluster = site.spec.name,
+                warning,
+                "a repository needs attention"
+            );
+            site.environment.notice(&format!("warning: {warning}"));
+        }
         self.outcome.stored_bytes = Some(repository.stored);
-        self.outcome.needed_bytes = backup
-            .catalog
-            .volumes
-            .iter()
+        let named = repository
+            .records()
+            .filter(|record| record.name().is_some());
+        self.outcome.needed_bytes = named
+            .flat_map(|record| &record.catalog.volumes)
+            .chain(&backup.catalog.volumes)
             .map(Entry::stream_bytes)
             .fold(0, u64::saturating_add)
             .min(repository.stored);
@@ -203,7 +224,7 @@ impl<'a> Run<'a> {
         is_point: bool,
     ) -> Result<(VolumeBackup, Repository)> {
         let site = self.site;
-        let index = Index::open(directory, self.is_scheduled)
+        let index = Index::open(directory, self.workers.is_scheduled)
             .with_context(|| directory.display().to_string())?;
         let password = self.password(master)?;
         // Masters never get the bucket's credentials.
@@ -212,7 +233,7 @@ impl<'a> Run<'a> {
             .volume_backups
             .s3
             .as_ref()
-            .filter(|_| !self.is_scheduled)
+            .filter(|_| !self.workers.is_scheduled)
             .map(|it| it.url.clone());
         let previous = self.options.previous.as_ref().map(|it| &it.catalog);
         // A bucket's repository keeps its name when the directory moves.
@@ -238,16 +259,47 @@ impl<'a> Run<'a> {
         };
         let restic = Restic::new(&backup, site.spec, bundle, &site.environment.cancel)?;
         let repository = Repository::open(
-            restic,
+            &restic,
             index,
             backup.catalog.clone(),
             check,
             !self.options.keeps_all,
+            self.workers.now(),
         )?;
         Ok((backup, repository))
     }
 
-    /// Backs up each group of volumes, and adds a record of them all.
+    /// Opens the directory of [`VolumeOptions`] for an undo point. The password is that of the previous backup.
+    pub(crate) fn undo_writer(&self) -> Result<UndoWriter<'_>> {
+        let (directory, _) = self
+            .options
+            .directory
+            .as_ref()
+            .context("an undo point needs a directory")?;
+        let master = self
+            .site
+            .masters()
+            .next()
+            .context("the cluster has no master")?;
+        let (_, repository) = self.open(master, directory, self.site.bundle, true)?;
+        Ok(UndoWriter::new(
+            self.new_pass(directory, &repository)?,
+            repository,
+        ))
+    }
+
+    fn new_pass<'p>(&'p self, directory: &'p Path, repository: &Repository) -> Result<Pass<'p>> {
+        let local = repository.identity.s3.is_none().then_some(directory);
+        let free = local.map(quota::free_space).transpose()?;
+        let quota = self.site.spec.volume_backups.quota;
+        Ok(Pass {
+            reader: Reader::new(&self.workers, quota, local),
+            limit: Limit::new(quota, self.options.shared_quota, repository.stored, free),
+            is_only_snapshots: self.options.is_only_snapshots,
+            verifies_chains: false,
+        })
+    }
+
     fn pass(
         &mut self,
         sources: &[Source],
@@ -256,112 +308,12 @@ impl<'a> Run<'a> {
         is_stopped: bool,
         repository: &mut Repository,
     ) -> Result<Catalog> {
-        let site = self.site;
-        let local = repository.identity.s3.is_none().then_some(directory);
-        let free = local.map(quota::free_space).transpose()?;
-        let limit = Limit::new(
-            site.spec.volume_backups.quota,
-            self.options.shared_quota,
-            repository.stored,
-            free,
-        );
-        let mut reader = Reader::new(site, self.is_scheduled, is_stopped, local);
-        reader.accepts_damage = self.options.is_final;
-        let workers = BTreeSet::from_iter(sources.iter().map(|it| &it.node));
-        let inventories = BTreeMap::from_iter(
-            workers
-                .into_iter()
-                .filter_map(|it| Some((it.clone(), reader.inventory(it).ok()?))),
-        );
-        let depth = if retention == Retention::Point {
-            Depth::Any
-        } else {
-            Depth::Anchor
-        };
-        let (mut new, mut results) = (Vec::<Entry>::new(), BTreeMap::new());
-        let current = |new: &[Entry], repository: &Repository| {
-            let entry = |source: &Source| {
-                let own = new.iter().find(|it| it.source.location == source.location);
-                own.or_else(|| repository.previous(source)).cloned()
-            };
-            Vec::from_iter(sources.iter().filter_map(entry))
-        };
-        let has_snapshots = |source: &Source, repository: &Repository| match inventories
-            .get(&source.node)
-            .filter(|it| it.has(&source.location))
-        {
-            Some(inventory) => inventory.has_snapshots(&source.location),
-            None => {
-                repository
-                    .previous(source)
-                    .is_none_or(|it| !it.links.is_empty())
-                    && !source.is_static()
-            }
-        };
-        let mut frequent = BTreeSet::new();
-        for group in sources::groups(sources, &inventories, |it| repository.previous(it)) {
-            if group.iter().all(|it| has_snapshots(it, repository)) {
-                frequent.extend(group.iter().map(|it| it.location.volume.clone()));
-            } else if self.options.is_only_snapshots {
-                continue;
-            }
-            let fits = |entries: &[Entry], repository: &Repository| {
-                Ok(repository.stored <= limit.bytes
-                    || repository
-                        .can_hold(&current(&[&new, entries].concat(), repository), limit.bytes)?)
-            };
-            let result = back_up(&group, depth, limit, &mut reader, repository, fits);
-            site.environment.cancel.check()?;
-            if let (true, Err(error)) = (self.options.is_final, &result)
-                && let Some(source) = group.iter().find(|it| self.could_be_saved(it))
-            {
-                bail!("cannot back up the volume of {}: {error}", source.claim);
-            }
-            let status = result.as_ref().map(drop).map_err(Clone::clone);
-            results.extend(
-                group
-                    .into_iter()
-                    .map(|it| (it.location.volume, status.clone())),
-            );
-            new.extend(result.unwrap_or_default());
-        }
-        let catalog = Catalog {
-            volumes: current(&new, repository),
-            ..repository.identity.clone()
-        };
-        let is_point = matches!(retention, Retention::Point | Retention::Anchor);
-        // Without a new backup, the old ones stay.
-        let needs_room = repository.stored > limit.with_history && !new.is_empty();
-        if !new.is_empty() && (is_point || needs_room) {
-            // Unlike a backup file's record, a point holds the new data at once.
-            let retention = if is_point {
-                retention.clone()
-            } else {
-                Retention::Point
-            };
-            repository
-                .index
-                .add(catalog.clone(), retention, repository.stored)?;
-        }
-        if needs_room {
-            repository.make_room(limit.with_history)?;
-        } else if repository.stored > limit.bytes && repository.has_leftovers {
-            repository.prune()?;
-        }
-        if !is_point {
-            repository
-                .index
-                .add(catalog.clone(), retention, repository.stored)?;
-        }
-        let outcome = |source: &Source| VolumeOutcome {
-            is_frequent: frequent.contains(&source.location.volume),
-            ..VolumeOutcome::new(
-                source,
-                catalog.entry(source),
-                results.remove(&source.location.volume),
-            )
-        };
-        self.outcome.volumes = sources.iter().map(outcome).collect();
+        let mut pass = self.new_pass(directory, repository)?;
+        pass.reader.is_stopped = is_stopped;
+        pass.reader.accepts_damage = self.options.is_final;
+        let is_required = |source: &Source| self.options.is_final && self.could_be_saved(source);
+        let (catalog, outcomes) = pass.run(sources, retention, repository, is_required)?;
+        self.outcome.volumes = outcomes;
         Ok(catalog)
     }
 
@@ -411,53 +363,6 @@ impl<'a> Run<'a> {
         self.site
             .try_run(master, etcdctl(&["put", PASSWORD]), &new, 30)?;
         Ok(new)
-    }
-}
-
-/// Stores and verifies one group. `fits` says whether the repository can hold its entries.
-fn back_up(
-    group: &[Source],
-    mut depth: Depth,
-    limit: Limit,
-    reader: &mut Reader<'_>,
-    repository: &mut Repository,
-    fits: impl Fn(&[Entry], &Repository) -> Result<bool>,
-) -> Result<Vec<Entry>, VolumeFailure> {
-    loop {
-        repository.is_written = false;
-        let captured = reader.capture(group, depth, repository);
-        let had_leftovers = repository.has_leftovers;
-        repository.has_leftovers |= repository.is_written;
-        let entries = match captured {
-            Ok(entries) => entries,
-            Err(Fault::TooLarge) => return Err(VolumeFailure::over(reader.limit())),
-            Err(Fault::Damaged(claim)) => return Err(VolumeFailure::Damaged(claim)),
-            Err(Fault::Other(error)) => return Err(error.into()),
-        };
-        // The earlier links were verified when they were new, and are read again in turn.
-        for entry in &entries {
-            let verified = repository
-                .restic
-                .verify_part(entry, (&entry.snapshot, &entry.digest));
-            if let Err(error) = verified {
-                repository
-                    .index
-                    .set_suspect(!matches!(error.downcast_ref(), Some(Error::Cancelled(_))))?;
-                return Err(error
-                    .context("the repository does not return what was stored")
-                    .into());
-            }
-        }
-        if fits(&entries, repository)? {
-            repository.has_leftovers = had_leftovers;
-            return Ok(entries);
-        }
-        // A full backup needs none of the earlier ones.
-        if entries.iter().all(|it| it.links.len() <= 1) {
-            return Err(VolumeFailure::over(limit));
-        }
-        reader.refund(&entries);
-        depth = Depth::Full;
     }
 }
 

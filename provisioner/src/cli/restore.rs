@@ -1,7 +1,8 @@
 //! `provisioner restore`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use tenant_api::{PointSelector, parse_point_name, parse_point_time};
 
 use super::backup::{BackupFile, required_volumes};
 use super::exit_code;
@@ -9,7 +10,10 @@ use super::plan::DepartureArgs;
 use super::scope::Scope;
 use super::terminal::approver;
 use crate::model::plan::Approval;
-use crate::operations::{self, ClaimRestore, Departures, RestoreOptions, RestoredVolumes};
+use crate::operations::{
+    self, ClaimRestore, ClaimRestoreOptions, Departures, RestoreOptions, RestoredVolumes,
+};
+use crate::phases::volumes::transfer::replace::UndoPolicy;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -33,11 +37,20 @@ pub(super) struct RestoreArgs {
     #[arg(long = "as", value_name = "NAME", requires = "claim")]
     new_name: Vec<String>,
     /// Use the claims' newest restore point at or before this time in UTC, such as 2026-12-24T10:15
-    #[arg(long, value_name = "TIME", requires = "claim", value_parser = time)]
+    #[arg(long, value_name = "TIME", requires = "claim", value_parser = parse_point_time)]
     at: Option<String>,
     /// Give the volumes their newest restore points, not their data as of the backup
     #[arg(long, conflicts_with = "at")]
     newest_volumes: bool,
+    /// Use the claims' restore point with this name
+    #[arg(long, value_name = "NAME", requires = "claim", conflicts_with_all = ["at", "newest_volumes"], value_parser = parse_point_name)]
+    point: Option<String>,
+    /// Replace a claim's data without that of the claims that were captured with it
+    #[arg(long, requires = "claim", conflicts_with = "new_name")]
+    partial: bool,
+    /// Take no undo point, and delete the volumes' data that is replaced
+    #[arg(long, conflicts_with = "new_name")]
+    without_undo: bool,
 }
 
 pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
@@ -51,6 +64,10 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
     let mut environment = cluster.spec.interruptible(scope, true)?;
     environment.approve = approver(scope, &wanted.spec, Approval::of_harmless_steps(), args.yes);
     let volume_directory = volume_directory.as_deref();
+    let undo = UndoPolicy {
+        is_waived: args.without_undo,
+        shared_quota: None,
+    };
     if !args.claim.is_empty() {
         let (claims, names) = (&args.claim, &args.new_name);
         ensure!(
@@ -64,17 +81,27 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
             new_name: names.get(index).cloned(),
         };
         let claims = Vec::from_iter(claims.iter().enumerate().map(restore));
-        let volumes = required_volumes(
-            backup,
-            identity,
-            volume_directory,
-            args.newest_volumes || args.at.is_some(),
-        )?;
-        return exit_code(operations::restore_claims(
+        let named = args.point.clone().map(PointSelector::Named);
+        let point = named.or(args.at.clone().map(PointSelector::At));
+        let volumes = match point {
+            // The file only has to provide the password.
+            Some(_) => operations::backup::volumes_of(backup, identity, volume_directory)?
+                .with_context(|| {
+                    format!("{} has no volumes: use another backup", backup.display())
+                })?,
+            None => required_volumes(backup, identity, volume_directory, args.newest_volumes)?,
+        };
+        let options = ClaimRestoreOptions {
+            point,
+            is_partial: args.partial,
+            undo,
+            requested: None,
+        };
+        return exit_code(operations::restore_claims_with(
             &wanted,
-            volumes,
+            &volumes,
             &claims,
-            args.at.as_deref(),
+            &options,
             &environment,
         ));
     }
@@ -92,12 +119,10 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
         volume_directory,
         uses_newest_points: args.newest_volumes,
     };
-    exit_code(operations::restore(&wanted, &options, &environment))
-}
-
-fn time(text: &str) -> Result<String, &'static str> {
-    let is_valid = daemon::timestamp::is_rfc3339_prefix(text);
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or("write a date or a time in UTC, such as 2026-12-24 or 2026-12-24T10:15")
+    exit_code(operations::restore_with(
+        &wanted,
+        &options,
+        undo,
+        &environment,
+    ))
 }

@@ -110,7 +110,7 @@ pub(super) fn approver<'a>(
                  during the restore."
             )),
             Proposal::RestoreClaim { claim, taken } => Some(format!(
-                "All changes to the volume of {claim} since {taken} will be lost, and its pods restart."
+                "The data of {claim} will be replaced with that of {taken}, and its pods restart."
             )),
             Proposal::MoveVolumes {
                 claims,

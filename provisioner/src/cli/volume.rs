@@ -1,15 +1,19 @@
 //! `provisioner volume`.
 
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use daemon::output;
+use daemon::timestamp::unix_seconds;
 use indicatif::HumanBytes;
+use tenant_api::parse_point_name;
 
 use super::scope::Scope;
 use super::terminal::approver;
 use super::{ClusterArgs, FAILED, OK, SpecArgs, exit_code};
+use crate::backup::volumes::{names, points};
 use crate::model::plan::Approval;
 use crate::operations::backup::{self, Retention, VolumeBackup, VolumeOptions};
 use crate::operations::{self, VolumeTarget};
@@ -54,9 +58,23 @@ enum VolumeCommand {
         /// Backup directory
         #[arg(long, value_name = "DIR")]
         directory: PathBuf,
+        /// Keep the restore point under this name until it is deleted. It then includes the volumes without snapshots
+        #[arg(long, value_parser = parse_point_name, conflicts_with = "here")]
+        name: Option<String>,
         /// Run locally on this master; does nothing unless it is the etcd leader
         #[arg(long, value_name = "HOST", hide = true)]
         here: Option<String>,
+    },
+    /// Delete a named restore point
+    DeletePoint {
+        /// Name of the restore point
+        #[arg(value_parser = parse_point_name)]
+        name: String,
+        #[command(flatten)]
+        cluster: SpecArgs,
+        /// Backup directory
+        #[arg(long, value_name = "DIR")]
+        directory: PathBuf,
     },
     /// List the restore points in a backup directory
     RestorePoints {
@@ -95,8 +113,14 @@ pub(super) fn run(args: &VolumeArgs, scope: Scope<'_>) -> Result<u8> {
         VolumeCommand::Backup {
             cluster,
             directory,
+            name,
             here,
-        } => back_up(cluster, directory, here.as_deref(), scope),
+        } => back_up(cluster, directory, name.as_deref(), here.as_deref(), scope),
+        VolumeCommand::DeletePoint {
+            name,
+            cluster,
+            directory,
+        } => names::delete(&existing(directory, &cluster.read(scope)?.0.name)?, name).map(|()| OK),
         VolumeCommand::RestorePoints {
             cluster,
             directory,
@@ -120,6 +144,7 @@ fn move_to(args: &ClaimArgs, target: VolumeTarget<'_>, scope: Scope<'_>) -> Resu
 fn back_up(
     args: &ClusterArgs,
     directory: &Path,
+    name: Option<&str>,
     here: Option<&str>,
     scope: Scope<'_>,
 ) -> Result<u8> {
@@ -133,10 +158,14 @@ fn back_up(
         ..args.spec.clone()
     }
     .interruptible(scope, false)?;
+    let requested = unix_seconds(SystemTime::now());
+    if let Some(name) = name {
+        names::is_missing(&directory, name, u64::MAX)?;
+    }
     let options = VolumeOptions {
-        directory: Some((directory, Retention::Point)),
+        directory: Some((directory.clone(), Retention::Point)),
         bundle: args.bundle.clone(),
-        is_only_snapshots: true,
+        is_only_snapshots: name.is_none(),
         ..VolumeOptions::default()
     };
     let outcome = match here {
@@ -155,6 +184,9 @@ fn back_up(
     for failure in &failures {
         output::complain(&format!("error: {failure}\n"));
     }
+    if let Some(name) = name {
+        names::add(&directory, name, requested, unix_seconds(SystemTime::now()))?;
+    }
     Ok(if failures.is_empty() { OK } else { FAILED })
 }
 
@@ -170,14 +202,19 @@ fn existing(directory: &Path, cluster: &str) -> Result<PathBuf> {
 }
 
 fn list(directory: &Path, is_json: bool) -> Result<u8> {
-    let points = backup::restore_points(directory)?;
+    let points = points::list(directory)?;
     let text = match is_json {
         true => format!("{:#}\n", serde_json::json!({"restore_points": points})),
         false => {
-            let rows = points
-                .into_iter()
-                .map(|it| [it.claim, it.time, HumanBytes(it.bytes).to_string()]);
-            daemon::table::table(["CLAIM", "TIME", "DATA"], rows)
+            let rows = points.into_iter().map(|it| {
+                [
+                    it.claim,
+                    it.details.time.clone(),
+                    HumanBytes(it.details.bytes).to_string(),
+                    it.details.note(),
+                ]
+            });
+            daemon::table::table(["CLAIM", "TIME", "DATA", "NOTE"], rows)
         }
     };
     output::print(&text)?;

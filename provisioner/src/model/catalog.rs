@@ -47,6 +47,9 @@ pub(crate) struct Entry {
     /// The same for the volumes that were captured at one instant, because pods share them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// The generation of the repository that has its snapshots. It rises when a damaged repository is replaced.
+    #[serde(default)]
+    pub generation: u32,
 }
 
 /// One stream of a volume's chain.
@@ -86,9 +89,14 @@ impl Entry {
             .unwrap_or(self.bytes)
     }
 
-    /// Whether it was taken at or before a time, or the start of one: `2026-12-24T10` includes that whole hour.
-    pub(crate) fn is_taken_by(&self, time: &str) -> bool {
-        self.taken.get(..time.len()).unwrap_or(&self.taken) <= time
+    /// The IDs of its parts.
+    pub(crate) fn snapshots(&self) -> impl Iterator<Item = &str> {
+        self.parts().into_iter().map(|(id, _)| id)
+    }
+
+    /// Its time in seconds since 1970.
+    pub(crate) fn taken_seconds(&self) -> u64 {
+        parse_time(&self.taken).unwrap_or_default()
     }
 }
 
@@ -122,9 +130,14 @@ impl fmt::Debug for VolumeBackup {
 }
 
 impl Catalog {
-    /// The restic snapshots that it needs.
-    pub(crate) fn snapshots(&self) -> impl Iterator<Item = &str> {
-        self.volumes.iter().flat_map(Entry::parts).map(|it| it.0)
+    /// The other entries that were captured at the same instant as this one.
+    pub(crate) fn captured_with<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = &'a Entry> {
+        self.volumes.iter().filter(|other| {
+            entry.group.is_some()
+                && other.group == entry.group
+                && other.taken == entry.taken
+                && other.source != entry.source
+        })
     }
 
     /// Removes the entries that lack a snapshot, and those that were captured with them. Returns whether there were any.
@@ -172,4 +185,9 @@ impl Source {
             false => self.capacity,
         }
     }
+}
+
+/// Converts a time of RFC 3339 to seconds since 1970.
+pub(crate) fn parse_time(text: &str) -> Option<u64> {
+    agent::storage::volume::seconds(text)?.try_into().ok()
 }

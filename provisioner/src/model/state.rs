@@ -125,7 +125,14 @@ pub(crate) fn removal_queries() -> BTreeMap<String, Call> {
     let mut queries = etcd::questions();
     queries.extend(nodes::questions());
     queries.retain(|name, _| {
-        [nodes::NODES, nodes::CLAIMS, "etcd-members", "etcd-health"].contains(&name.as_str())
+        [
+            nodes::NODES,
+            nodes::CLAIMS,
+            nodes::CLAIM_OBJECTS,
+            "etcd-members",
+            "etcd-health",
+        ]
+        .contains(&name.as_str())
     });
     queries
 }
@@ -145,12 +152,20 @@ impl ClusterState {
             .find(|it| it.facts.answer(nodes::NODES).is_some());
         let required = nodes::questions()
             .into_keys()
+            // Without it, a deleted claim is only kept for longer.
+            .filter(|query| query != nodes::CLAIM_OBJECTS)
             .chain([addons::OBJECTS, addons::APPLIED].map(str::to_owned));
         let objects = |query| masters.list(query, &addons::objects(""));
         let pods = masters.list(nodes::PODS, &kube::pods_with_constraints());
-        let volumes = masters.list(nodes::CLAIMS, &nodes::volumes());
+        let nodes = masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes);
+        let mut volumes = masters.list(nodes::CLAIMS, &nodes::volumes());
+        let claims = masters.list(nodes::CLAIM_OBJECTS, &nodes::claim_uids());
+        if let (Some(volumes), Some(claims), Some(nodes)) = (&mut volumes, claims, &nodes) {
+            let deleted = claims.into_iter().filter(|claim| claim.is_terminating);
+            volumes::release_deleted(volumes, &deleted.map(|claim| claim.value).collect(), nodes);
+        }
         Self {
-            nodes: masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes),
+            nodes,
             requests: pods.as_deref().map(Requests::sum),
             pods,
             blocking_budgets: masters.list(nodes::BUDGETS, &kube::blocking_budgets()),

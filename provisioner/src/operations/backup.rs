@@ -10,6 +10,7 @@ use agent::layout;
 use agent::storage::jobs::Job;
 use anyhow::{Context as _, Result};
 use config::cluster::ClusterSpec;
+use deletion::{Asset, Deletion, Reason, Request};
 use zeroize::Zeroizing;
 
 pub use crate::backup::archive::Manifest;
@@ -272,7 +273,14 @@ pub fn with_newest_points(backup: VolumeBackup) -> Result<VolumeBackup, Error> {
 /// # Errors
 /// If the directory cannot be read.
 pub fn restore_points(directory: &Path) -> Result<Vec<RestorePoint>, Error> {
-    Ok(points::list(directory)?)
+    let points = points::list(directory)?.into_iter();
+    Ok(points
+        .map(|point| RestorePoint {
+            claim: point.claim,
+            time: point.details.time,
+            bytes: point.details.bytes,
+        })
+        .collect())
 }
 
 /// Reads all data of a backup's volumes, and compares it with its checksums. Returns a line about each.
@@ -293,10 +301,14 @@ pub fn verify_volumes(
         Some(spec) => Restic::new(backup, spec, Some(bundle), cancel)?,
         None => Restic::local(backup, bundle, cancel)?,
     };
-    restic.require(&backup.catalog.volumes)?;
+    restic
+        .as_store()
+        .require(&backup.catalog.volumes)
+        .inspect_err(|_| points::suspect(backup))?;
     for entry in &backup.catalog.volumes {
         let what = format!("the volume of {} as of {}", entry.source.claim, entry.taken);
         restic
+            .as_store()
             .verify(entry)
             .inspect_err(|_| points::suspect(backup))
             .with_context(|| format!("cannot read {what}"))?;
@@ -314,7 +326,33 @@ pub fn purge_volumes(
     spec: &ClusterSpec,
     bundle: &Bundle,
 ) -> Result<(), Error> {
-    Ok(Restic::new(backup, spec, Some(bundle), &CancelToken::default())?.clear()?)
+    Ok(delete_repository(
+        backup,
+        spec,
+        bundle,
+        Reason::OwnerRequest(Request::DeleteBackups),
+    )?)
+}
+
+/// Deletes all generations of a backup's repository.
+pub(crate) fn delete_repository(
+    backup: &VolumeBackup,
+    spec: &ClusterSpec,
+    bundle: &Bundle,
+    reason: Reason,
+) -> Result<()> {
+    let restic = Restic::new(backup, spec, Some(bundle), &CancelToken::default())?;
+    // The damaged ones come last, because restic may be unable to delete them.
+    for number in (0..=points::last_generation(backup)).rev() {
+        let store = restic.as_store().generation(number);
+        let location = store.location();
+        store
+            .destroy(&Deletion::decide(Asset::Repository, &location, reason)?)
+            .with_context(|| {
+                format!("cannot delete {location}; if it is damaged, delete it by hand")
+            })?;
+    }
+    Ok(())
 }
 
 /// Restores a backup to a temporary etcd on this machine, and decrypts its secrets. `identity` is a file with a private key.

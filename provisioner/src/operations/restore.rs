@@ -1,6 +1,8 @@
 //! Restores a cluster from a backup, to the same hosts or to new ones.
 
 pub(super) mod claims;
+mod new_claim;
+pub(super) mod rescue;
 pub(super) mod volumes;
 
 use std::path::Path;
@@ -24,6 +26,7 @@ use crate::model::plan::View;
 use crate::model::problem::Problem;
 use crate::model::target::Remedy;
 use crate::phases::record;
+use crate::phases::volumes::transfer::replace::UndoPolicy;
 use crate::planning::survey::{Found, Wanted};
 
 /// Options of [`restore`](fn@restore).
@@ -55,6 +58,16 @@ pub struct RestoreOptions<'a> {
 pub fn restore(
     wanted: &Wanted,
     options: &RestoreOptions<'_>,
+    environment: &Environment<'_>,
+) -> Result<(), Error> {
+    restore_with(wanted, options, UndoPolicy::default(), environment)
+}
+
+/// As [`restore`](fn@restore), with a choice about the volumes' data that it replaces.
+pub(crate) fn restore_with(
+    wanted: &Wanted,
+    options: &RestoreOptions<'_>,
+    undo: UndoPolicy,
     environment: &Environment<'_>,
 ) -> Result<(), Error> {
     let (file, identity) = (options.backup, options.identity);
@@ -93,6 +106,7 @@ pub fn restore(
         wanted,
         backup: data,
         choice: options.volumes,
+        undo,
     };
     volumes
         .check(&site, options.skip_verify)

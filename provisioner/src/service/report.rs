@@ -86,6 +86,7 @@ pub(super) fn of<'a>(
             .iter()
             .map(|(node, it)| (node.clone(), rollbacks(it)))
             .collect(),
+        separable: status.volumes.separable.clone(),
         protected: status.volumes.protected.clone(),
         without_room: status.volumes.without_room.clone(),
         volume_notices: status.volumes.notices.clone(),

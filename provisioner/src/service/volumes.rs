@@ -1,18 +1,30 @@
 //! The broker's backups, and what its tenants ask of their volumes.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use broker::driver::{BackupReport, BackupRules, Context, RestorePoint, Target, VolumeResult};
+use broker::driver::{
+    BackupReport, BackupRules, Context, RestorePoint, Target, VolumeChange, VolumeResult,
+};
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::record::VolumeRequest;
+use daemon::timestamp::unix_seconds;
+use tenant_api::PointSelector;
 
 use super::session::Session;
 use super::{Provisioner, millis, wanted};
+use crate::backup::volumes::{names, points};
 use crate::operations::backup::{
     self, BackupOptions, Destination, Recipients, Retention, SharedQuota, VolumeBackup,
     VolumeOptions, VolumeOutcome, VolumesOutcome,
 };
-use crate::operations::{self, ClaimRestore, Environment, Error, VolumeTarget, Wanted};
+use crate::operations::{
+    self, ClaimRestore, ClaimRestoreOptions, Environment, Error, VolumeTarget, Wanted,
+};
+use crate::phases::volumes::transfer::replace::UndoPolicy;
+
+/// The restore points that a tenant can add to one cluster in a day, besides the scheduled ones.
+const MAX_REQUESTED_POINTS: u64 = 200;
 
 impl Provisioner {
     /// The volumes in the cluster's newest backup. One that cannot be read has none, so their worker is held.
@@ -33,6 +45,9 @@ impl Provisioner {
         context: &dyn Context,
     ) -> Result<BackupReport, Failure> {
         let wanted = wanted(target)?;
+        if file.is_none() && !rules.is_only_snapshots {
+            self.check_daily_limit(target, MAX_REQUESTED_POINTS)?;
+        }
         // `file` moves into the cluster's directory once it is verified.
         let retention =
             Retention::WithFile(file.and_then(Path::file_name).unwrap_or_default().into());
@@ -41,11 +56,7 @@ impl Provisioner {
             bundle: None,
             previous: self.backed_up_volumes(target),
             is_final: target.is_being_deleted && file.is_some(),
-            shared_quota: Some(SharedQuota {
-                bytes: rules.quota_bytes,
-                used_elsewhere: rules.used_elsewhere,
-                needed_elsewhere: rules.needed_elsewhere,
-            }),
+            shared_quota: Some(shared_quota(rules)),
             keeps_all: rules.keeps_all,
             is_only_snapshots: rules.is_only_snapshots,
         };
@@ -99,17 +110,41 @@ impl Provisioner {
     pub(super) fn fulfil(
         &self,
         target: &Target,
-        request: &VolumeRequest,
+        VolumeChange {
+            request,
+            requested,
+            rules,
+        }: &VolumeChange<'_>,
         context: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
         let wanted = wanted(target)?;
+        let directory = self.volume_directory(&target.name);
+        let requested = requested / 1000;
+        if request.takes_undo_point() {
+            // A tenant that has used up its backups can still restore.
+            self.check_daily_limit(target, 2 * MAX_REQUESTED_POINTS)?;
+        }
         let change = |environment: &Environment<'_>| match request {
             VolumeRequest::BackUp => Ok(Vec::new()),
+            VolumeRequest::BackUpAs(name) => {
+                names::add(&directory, name, requested, unix_seconds(SystemTime::now()))?;
+                Ok(Vec::new())
+            }
+            VolumeRequest::DeletePoint(name) => {
+                names::delete(&directory, name)?;
+                Ok(Vec::new())
+            }
             VolumeRequest::Convert(claim) => {
                 operations::move_volume(&wanted, claim, VolumeTarget::Converted, environment)
                     .map(|()| Vec::new())
             }
-            VolumeRequest::Restore { claims, time } => {
+            VolumeRequest::Restore {
+                claims,
+                time,
+                point,
+                is_partial,
+                is_without_undo,
+            } => {
                 let backup = self.backed_up_volumes(target);
                 let backup = backup.ok_or_else(|| {
                     Error::Invalid("the cluster has no restore points yet".to_owned())
@@ -118,11 +153,23 @@ impl Provisioner {
                     claim: it.claim,
                     new_name: it.new_name,
                 });
-                operations::restore_claims(
+                let named = point.clone().map(PointSelector::Named);
+                let options = ClaimRestoreOptions {
+                    point: named
+                        .or(time.clone().map(PointSelector::At))
+                        .or(Some(PointSelector::Newest)),
+                    is_partial: *is_partial,
+                    undo: UndoPolicy {
+                        is_waived: *is_without_undo,
+                        shared_quota: Some(shared_quota(rules)),
+                    },
+                    requested: Some(requested),
+                };
+                operations::restore_claims_with(
                     &wanted,
-                    backup,
+                    &backup,
                     &Vec::from_iter(claims),
-                    time.as_deref(),
+                    &options,
                     environment,
                 )
             }
@@ -135,20 +182,45 @@ impl Provisioner {
     }
 
     pub(super) fn list_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure> {
-        let points = backup::restore_points(&self.volume_directory(cluster));
+        let points = points::list(&self.volume_directory(cluster));
         let points = points.map_err(|it| Failure::new(FailureKind::Step, it.to_string()))?;
         Ok(points
             .into_iter()
             .map(|it| RestorePoint {
                 claim: it.claim,
-                time: it.time,
-                bytes: it.bytes,
+                details: it.details,
             })
             .collect())
     }
 
+    /// Restore points stay for a day however many there are, so their number is bounded where a tenant requests them.
+    fn check_daily_limit(&self, target: &Target, limit: u64) -> Result<(), Failure> {
+        let config = &self.config.backups;
+        let per_day = |every: Duration| 86_400_u64.checked_div(every.as_secs()).unwrap_or_default();
+        let count = points::count_of_last_day(
+            &self.volume_directory(&target.name),
+            unix_seconds(SystemTime::now()),
+        );
+        let count = count.map_err(|error| Failure::new(FailureKind::Step, format!("{error:#}")))?;
+        if count as u64 >= limit + per_day(config.volumes_every) + per_day(config.every) {
+            let message = format!(
+                "{limit} restore points were requested within a day, which is the limit: try again later"
+            );
+            return Err(Failure::new(FailureKind::Rejected, message));
+        }
+        Ok(())
+    }
+
     fn volume_directory(&self, cluster: &str) -> PathBuf {
         VolumeBackup::directory_in(&self.config.backups.directory.join(cluster), cluster)
+    }
+}
+
+fn shared_quota(rules: &BackupRules) -> SharedQuota {
+    SharedQuota {
+        bytes: rules.quota_bytes,
+        used_elsewhere: rules.used_elsewhere,
+        needed_elsewhere: rules.needed_elsewhere,
     }
 }
 

@@ -5,16 +5,19 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use deletion::{Asset, CopyLocation, Deletion, Reason};
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, umount, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::headroom::Headroom;
 use super::mounts::{LIVE_IMAGE, Mounts};
 use super::volume::{Image, ROOT};
 use super::{prefetch, snapshot, stream, system};
@@ -24,6 +27,10 @@ use crate::host::run::SYSTEM_PATH;
 const LIVE: &str = "live";
 /// A file with the name of the last snapshot that a staged copy has received.
 const RECEIVED: &str = "received";
+/// Exists from a compaction until the next snapshot. Writes then go to the blocks that the image has.
+const COMPACT: &str = "compact";
+/// Where the UUID is in the first superblock.
+const UUID_OFFSET: u64 = 0x1_0020;
 /// A container's file is this many times as long as its image, up to [`MAX_SPARE`] more, plus [`BASE`].
 const FACTOR: u64 = 8;
 /// ext4 limits a file to 16 TiB.
@@ -31,6 +38,9 @@ const MAX_SPARE: u64 = 7 << 39;
 const BASE: u64 = 1 << 30;
 /// How much of an image is rewritten before the old extents are freed.
 const COMPACT_STEP: u64 = 256 << 20;
+
+/// Why a snapshot or a staged copy can go: it can be made again.
+pub(super) const ORIGINAL_EXISTS: Reason = Reason::VerifiedCopy(CopyLocation::Original);
 
 /// A mounted container.
 #[derive(Clone)]
@@ -46,6 +56,8 @@ impl Container {
             // Without `nodatacow`, every write would leave a partly used extent. Discarding would give reserved blocks back.
             let options = "nosuid,noexec,noatime,nodatacow,nodiscard";
             system::mount(&image.path(), &container.root, "btrfs", options)?;
+            // `release_beyond` may have been interrupted. A container that takes no writes must still be readable.
+            let _ = btrfs(&["filesystem", "resize", "max", &container.root]);
         }
         Ok(container)
     }
@@ -115,6 +127,38 @@ impl Container {
         btrfs(&["filesystem", "resize", "max", &self.root])
     }
 
+    pub(super) fn is_mounted(&self) -> bool {
+        Path::new(&self.image()).exists()
+    }
+
+    pub(super) fn is_compact(&self) -> bool {
+        Path::new(&self.path(COMPACT)).exists()
+    }
+
+    /// Marks its snapshots as being sent, until the file is closed.
+    pub(super) fn begin_transfer(&self) -> Result<File> {
+        let root = File::open(&self.root)?;
+        root.lock_shared()?;
+        Ok(root)
+    }
+
+    pub(super) fn is_in_transfer(&self) -> bool {
+        File::open(&self.root).is_ok_and(|root| root.try_lock().is_err())
+    }
+
+    pub(super) fn headroom(&self, image: &Image) -> Result<Headroom> {
+        let file = File::open(image.path())?;
+        let metadata = file.metadata()?;
+        let usage = nix::sys::statvfs::statvfs(&*self.image())?;
+        let committed = (usage.blocks() - usage.blocks_free()) * usage.fragment_size();
+        Ok(Headroom {
+            volume: image.bytes,
+            device: metadata.len(),
+            used: committed + uncommitted_bytes(&file).unwrap_or_default(),
+            allocated: metadata.blocks() * 512,
+        })
+    }
+
     pub(super) fn sync(&self) -> Result<()> {
         Ok(nix::unistd::syncfs(File::open(&self.root)?)?)
     }
@@ -133,6 +177,7 @@ impl Container {
             .context("cannot generate random bytes")?;
         let name = snapshot::name(owner, SystemTime::now(), u32::from_le_bytes(random));
         ensure!(snapshot::is_valid(&name), "invalid snapshot owner");
+        system::unless_missing(fs::remove_file(self.path(COMPACT)))?;
         btrfs(&[
             "subvolume",
             "snapshot",
@@ -153,12 +198,22 @@ impl Container {
     }
 
     /// Tries every snapshot that matches. One that is being sent cannot be deleted.
-    pub(super) fn delete_snapshots(&self, is_obsolete: impl Fn(&str) -> bool) -> Result<()> {
+    pub(super) fn delete_snapshots(
+        &self,
+        reason: Reason,
+        is_obsolete: impl Fn(&str) -> bool,
+    ) -> Result<()> {
         let mut result = Ok(());
         for name in self.snapshots()?.iter().filter(|it| is_obsolete(it)) {
-            result = result.and(btrfs(&["subvolume", "delete", &self.path(name)]));
+            result = result.and(self.delete_subvolume(Asset::WorkerSnapshot, name, reason));
         }
         result
+    }
+
+    fn delete_subvolume(&self, asset: Asset, name: &str, reason: Reason) -> Result<()> {
+        let path = self.path(name);
+        let _deletion = Deletion::decide(asset, &path, reason)?;
+        btrfs(&["subvolume", "delete", &path])
     }
 
     /// Writes a snapshot's stream, without its first `skip` bytes.
@@ -196,7 +251,7 @@ impl Container {
         produce: impl FnOnce(&mut dyn Write) -> Result<()>,
     ) -> Result<()> {
         let parent = self.received().filter(|it| it != snapshot);
-        self.delete_snapshots(|it| Some(it) != parent.as_deref())?;
+        self.delete_snapshots(ORIGINAL_EXISTS, |it| Some(it) != parent.as_deref())?;
         // The stream is another worker's, and must not reach this host's files through a link.
         let line = ["btrfs", "--quiet", "receive", "--chroot", &self.root];
         system::write_command(&line, |mut input| produce(&mut input))?;
@@ -206,7 +261,7 @@ impl Container {
         marker.write_all(snapshot.as_bytes())?;
         marker.persist(self.path(RECEIVED))?;
         self.sync()?;
-        self.delete_snapshots(|it| it != snapshot)
+        self.delete_snapshots(ORIGINAL_EXISTS, |it| it != snapshot)
     }
 
     /// The last snapshot that arrived completely.
@@ -221,28 +276,33 @@ impl Container {
             return Ok(());
         };
         if fs::exists(self.path(LIVE))? {
-            btrfs(&["subvolume", "delete", &self.path(LIVE)])?;
+            self.delete_subvolume(Asset::StagedCopy, LIVE, ORIGINAL_EXISTS)?;
         }
         btrfs(&["subvolume", "snapshot", &self.path(&name), &self.path(LIVE)])?;
         fs::remove_file(self.path(RECEIVED))?;
-        self.delete_snapshots(|_| true)
+        self.delete_snapshots(ORIGINAL_EXISTS, |_| true)
     }
 
-    /// Deletes all snapshots, and gives their space back to the host. The next backup is then a full one.
+    /// Deletes all snapshots, and waits until their space is free. The next backup is then a full one.
     pub(super) fn drop_snapshots(&self) -> Result<()> {
         self.stop_senders();
-        self.delete_snapshots(|_| true)?;
+        self.delete_snapshots(ORIGINAL_EXISTS, |_| true)?;
         // Unlike `sync`, this starts the cleaner at once.
         btrfs(&["filesystem", "sync", &self.root])?;
         btrfs(&["subvolume", "sync", &self.root])?;
-        self.trim()
+        self.sync()
     }
 
     /// Rewrites the image, which frees the overwritten parts of its extents. That needs a container without snapshots:
-    /// the result is false if one has been taken meanwhile.
-    pub(super) fn compact(&self) -> Result<bool> {
-        let (image, length) = (self.image(), COMPACT_STEP.to_string());
-        for start in (0..fs::metadata(&image)?.len()).step_by(COMPACT_STEP as usize) {
+    /// the result is false if one has been taken meanwhile. What `guard` returns lives for one step.
+    pub(super) fn compact<G>(&self, guard: impl Fn() -> Result<G>) -> Result<bool> {
+        let image = self.image();
+        let size = fs::metadata(&image)?.len();
+        // A step writes before it frees, and must fit into the headroom.
+        let step = COMPACT_STEP.min((size / 4).next_multiple_of(1 << 20));
+        let length = step.to_string();
+        for start in (0..size).step_by(step as usize) {
+            let _guard = guard()?;
             // A new snapshot would keep the old extents.
             if !self.snapshots()?.is_empty() {
                 break;
@@ -261,15 +321,37 @@ impl Container {
                 &length,
                 &image,
             ])?;
-            self.trim()?;
+            self.sync()?;
         }
-        Ok(self.snapshots()?.is_empty())
+        // A snapshot that is taken after this check removes the marker itself.
+        fs::write(self.path(COMPACT), "")?;
+        if !self.snapshots()?.is_empty() {
+            system::unless_missing(fs::remove_file(self.path(COMPACT)))?;
+        }
+        Ok(self.is_compact())
     }
 
-    /// Gives its free blocks back to the host.
-    pub(super) fn trim(&self) -> Result<()> {
-        self.sync()?;
-        system::run(&["fstrim", &self.root]).map(drop)
+    /// Gives the blocks beyond this offset back to the host. Unlike `fstrim`, it keeps those reserved that Btrfs uses next.
+    pub(super) fn release_beyond(&self, image: &Image, offset: u64) -> Result<()> {
+        let offset = offset.next_multiple_of(1 << 20);
+        let file = File::options().write(true).open(image.path())?;
+        // No other resize may let Btrfs write beyond the offset before the hole is punched.
+        file.lock()?;
+        // Shrinking moves all data before the offset. Like a snapshot, that makes the next writes go to new blocks.
+        btrfs(&["filesystem", "resize", &offset.to_string(), &self.root])?;
+        let punch = || {
+            system::unless_missing(fs::remove_file(self.path(COMPACT)))?;
+            self.sync()?;
+            let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+            let length = file.metadata()?.len().saturating_sub(offset);
+            anyhow::Ok(fallocate(
+                &file,
+                mode,
+                offset.try_into()?,
+                length.try_into()?,
+            )?)
+        };
+        punch().and(btrfs(&["filesystem", "resize", "max", &self.root]))
     }
 
     fn stop_senders(&self) {
@@ -318,6 +400,21 @@ pub(super) fn file_length(image_bytes: u64) -> u64 {
 pub(super) fn image_bytes(file_length: u64) -> u64 {
     let length = file_length.saturating_sub(BASE);
     (length / FACTOR).max(length.saturating_sub(MAX_SPARE))
+}
+
+/// The blocks that the running transaction has taken, or has not freed yet. `statvfs` shows them only after up to 30 seconds.
+fn uncommitted_bytes(device: &File) -> Result<u64> {
+    let mut bytes = [0; 16];
+    device.read_exact_at(&mut bytes, UUID_OFFSET)?;
+    let mut uuid = format!("{:032x}", u128::from_be_bytes(bytes));
+    for position in [20, 16, 12, 8] {
+        uuid.insert(position, '-');
+    }
+    let read = |counter| {
+        let text = fs::read_to_string(format!("/sys/fs/btrfs/{uuid}/allocation/mixed/{counter}"))?;
+        anyhow::Ok(text.trim().parse::<u64>()?)
+    };
+    Ok(read("bytes_reserved")? + read("bytes_pinned")?)
 }
 
 fn btrfs(arguments: &[&str]) -> Result<()> {

@@ -3,6 +3,7 @@
 mod api;
 mod fence;
 mod objects;
+mod reclaimer;
 mod tasks;
 mod upkeep;
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use deletion::{Reason, Request};
 use serde_json::{Value, json};
 
 use self::api::{Api, Objects};
@@ -140,7 +142,9 @@ impl TaskRunner<'_> {
             Task::Grow(volume, image, bytes) => self.grow(volume, image, *bytes).await,
             Task::Release(volume) => {
                 if volume.is_reclaimed() {
-                    disk::delete(|it| it.volume == volume.name())?;
+                    disk::delete(Reason::OwnerRequest(Request::DeleteClaim), |it| {
+                        it.volume == volume.name()
+                    })?;
                 }
                 tracing::info!(volume = volume.name(), "released");
                 self.api.delete_volume(volume).await
@@ -165,11 +169,7 @@ impl TaskRunner<'_> {
             Some(image) => disk::publish(image).map(drop),
             None => disk::create(&new, BYTES_PER_INODE)
                 .and_then(|()| disk::publish(&new).map(drop))
-                .inspect_err(|_| {
-                    drop(disk::delete(|it| {
-                        it.volume == new.volume && it.copy == new.copy
-                    }))
-                }),
+                .inspect_err(|_| drop(disk::discard(&new))),
         };
         if mounted.is_err() {
             // The scheduler then chooses again.

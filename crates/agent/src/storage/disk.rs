@@ -1,16 +1,18 @@
 //! Creates, mounts, grows and deletes images. Each function can be repeated after an interruption.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use deletion::{Asset, Deletion, Expiry, Reason};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 
 use super::blocks::BLOCK_BYTES;
-use super::container::{self, Container};
+use super::container::{self, Container, ORIGINAL_EXISTS};
+use super::headroom::Headroom;
 use super::mounts::Mounts;
 use super::system::{self, names, unless_missing};
 use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ROOT, mount_point};
@@ -22,17 +24,25 @@ const KEEP_UNUSED: Duration = Duration::from_secs(7 * 86_400);
 /// Covers a snapshot, but not the copy of a volume.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The controller writes it when a container has used up its headroom.
+pub(super) const EXHAUSTED_MARKER: &str = "/run/gatehouse-storage/exhausted";
+
 /// The file system that holds the images.
 pub(super) struct Space {
     pub available: u64,
     /// What no volume may claim. It is for container images, logs and snapshots.
     pub reserve: u64,
+    /// What not even the headroom of containers may take.
+    pub minimum: u64,
 }
 
 impl Space {
     pub(super) fn read() -> Result<Self> {
         let disk = statvfs(ROOT).or_else(|_| statvfs("/var/lib"))?;
+        let device = |path| fs::metadata(path).map(|it| it.dev()).ok();
+        let is_kubelets = device(ROOT) == device("/var/lib/kubelet");
         Ok(Self {
+            minimum: if is_kubelets { 1280 << 20 } else { 64 << 20 },
             available: disk.blocks_available() * disk.fragment_size(),
             // kubelet evicts pods below 1 GiB.
             reserve: (disk.blocks() * disk.fragment_size() / 10).clamp(2 << 30, 20 << 30),
@@ -42,12 +52,29 @@ impl Space {
     pub(super) fn is_short(&self) -> bool {
         self.available < self.reserve / 4 * 3
     }
+
+    /// Whether containers cannot extend their headroom, or one has lately given up its snapshots for that reason.
+    pub(super) fn is_crowded(&self) -> bool {
+        let marked = fs::metadata(EXHAUSTED_MARKER).and_then(|it| it.modified());
+        self.available < self.minimum + (64 << 20)
+            || marked.is_ok_and(|time| time.elapsed().is_ok_and(|age| age.as_secs() < 600))
+    }
+
+    /// The size of the largest new volume. Up to half of the reserve pays for the `headroom` of containers.
+    fn room(&self, unallocated: u64, headroom: u64) -> u64 {
+        let covered = headroom
+            .min(self.reserve / 2)
+            .min(self.reserve - self.minimum);
+        (self.available + covered).saturating_sub(self.reserve + unallocated)
+    }
 }
 
 pub(super) fn inventory() -> Result<Inventory> {
     let (mounts, mut images, mut unallocated) = (Mounts::read()?, Vec::new(), 0);
+    let mut headroom = 0;
     for (mut image, allocated) in files()? {
         if !image.is_staged {
+            headroom += allocated.saturating_sub(image.bytes);
             unallocated += image.bytes.saturating_sub(allocated);
         }
         if mounts.images.get(&image.volume) == Some(&image.copy) {
@@ -63,7 +90,8 @@ pub(super) fn inventory() -> Result<Inventory> {
         .into_iter()
         .filter_map(|it| it.parse().ok());
     Ok(Inventory {
-        room: space.available.saturating_sub(space.reserve + unallocated),
+        room: space.room(unallocated, headroom),
+        is_crowded: space.is_crowded(),
         images,
         directories: numbers
             .filter(|it| !names(&volume::directory(it)).is_ok_and(|it| it.is_empty()))
@@ -155,6 +183,21 @@ pub(super) fn initial_reservation(image: &Image, data_bytes: u64) -> Result<u64>
     })
 }
 
+/// Reserves as much of a mounted container's headroom as the disk can spare, and returns the result.
+pub(super) fn reserve_headroom(image: &Image) -> Result<Headroom> {
+    let container = Container::at(&image.stem());
+    let headroom = container.headroom(image)?;
+    if !headroom.needs_more() {
+        return Ok(headroom);
+    }
+    let space = Space::read()?;
+    let affordable = headroom.allocated + space.available.saturating_sub(space.minimum);
+    let file = OpenOptions::new().write(true).open(image.path())?;
+    // Something else may have taken the space meanwhile, which the result then shows.
+    let _ = reserve(&file, headroom.wanted().min(affordable));
+    container.headroom(image)
+}
+
 /// Fills a file's holes from its start, where Btrfs allocates first, until it takes so many bytes.
 fn reserve(file: &File, bytes: u64) -> Result<()> {
     const MIN_STEP: u64 = 16 << 20;
@@ -178,7 +221,7 @@ fn reserve(file: &File, bytes: u64) -> Result<()> {
 
 /// Creates a staged image's file, and returns the one for its ext4 file system.
 pub(super) fn create_blank(image: &Image, reserved: u64) -> Result<File> {
-    remove(image)?;
+    discard(image)?;
     match image.has_snapshots {
         true => allocate_part(image, reserved)
             .and_then(|_| Container::create(image)?.create_image(image.bytes)),
@@ -250,7 +293,19 @@ pub(super) fn publish(image: &Image) -> Result<Image> {
         check(&file, "-p")?;
     }
     mount(&file, &mount_point(&image.volume))?;
+    // It may have been moved or backed up while its growth waited for its pod.
+    if has_unused_end(&file)? {
+        resize(&published)?;
+    }
     Ok(published)
+}
+
+/// Whether an ext4 file system is smaller than its file, by its superblock's `s_blocks_count_lo`. That covers 16 TiB.
+fn has_unused_end(file: &str) -> Result<bool> {
+    let file = File::open(file)?;
+    let mut blocks = [0; 4];
+    file.read_exact_at(&mut blocks, 1028)?;
+    Ok(u64::from(u32::from_le_bytes(blocks)) < file.metadata()?.len() / BLOCK_BYTES)
 }
 
 pub(super) fn mount(file: &str, target: &str) -> Result<()> {
@@ -304,7 +359,12 @@ pub(super) fn grow(image: &Image, bytes: u64) -> Result<bool> {
         inner.set_len(bytes.max(inner.metadata()?.len()))?;
         inner.sync_all()?;
     }
-    let online = system::device(&file)?.context("the volume is not mounted")?;
+    resize(image)
+}
+
+/// Makes a mounted file system fill its file. Returns `false` if that has to wait until no pod uses it. The caller holds its lock.
+fn resize(image: &Image) -> Result<bool> {
+    let online = system::device(&ext4_file(image)?)?.context("the volume is not mounted")?;
     system::run(&["losetup", "--set-capacity", &online])?;
     // It needs CAP_SYS_RESOURCE, which a host in a container lacks.
     if system::run(&["resize2fs", &online]).is_ok() {
@@ -323,23 +383,37 @@ pub(super) fn grow(image: &Image, bytes: u64) -> Result<bool> {
 }
 
 /// Deletes the images that match.
-pub(super) fn delete(is_obsolete: impl Fn(&Image) -> bool) -> Result<()> {
+pub(super) fn delete(reason: Reason, is_obsolete: impl Fn(&Image) -> bool) -> Result<()> {
     for image in inventory()?.images.iter().filter(|it| is_obsolete(it)) {
         let _lock = lock(&image.path())?;
-        if image.used.is_some() {
-            unmount(&image.volume)?;
-        }
-        remove(image)?;
+        remove(image, reason)?;
     }
     Ok(())
 }
 
-pub(super) fn remove(image: &Image) -> Result<()> {
+/// Deletes a staged copy, if it exists.
+pub(super) fn discard(image: &Image) -> Result<()> {
+    match fs::exists(image.path())? {
+        true => remove(image, ORIGINAL_EXISTS),
+        false => Ok(()),
+    }
+}
+
+fn remove(image: &Image, reason: Reason) -> Result<()> {
+    let asset = if image.is_staged {
+        Asset::StagedCopy
+    } else {
+        Asset::VolumeData
+    };
+    let deletion = Deletion::decide(asset, image.path(), reason)?;
+    if Mounts::read()?.images.get(&image.volume) == Some(&image.copy) {
+        unmount(&image.volume)?;
+    }
     if image.has_snapshots {
         Container::at(&image.stem()).close()?;
     }
     unless_missing(fs::remove_file(unused_marker(image)))?;
-    unless_missing(fs::remove_file(image.path()))
+    Ok(deletion.remove_file(image.path())?)
 }
 
 /// Maintains an image that is in service: `fstrim` gives its free blocks back to the host, and they are reserved again.
@@ -362,7 +436,9 @@ pub(super) fn retire(image: &Image) -> Result<()> {
         .create(true)
         .open(unused_marker(image))?;
     match marker.metadata()?.modified()?.elapsed() {
-        Ok(age) if age > KEEP_UNUSED => lock(&image.path()).and_then(|_lock| remove(image)),
+        Ok(age) if age > KEEP_UNUSED => {
+            lock(&image.path()).and_then(|_lock| remove(image, Reason::Expired(Expiry::Retention)))
+        }
         _ => Ok(()),
     }
 }

@@ -5,7 +5,8 @@ use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
+use deletion::{Expiry, Reason};
 
 use super::container::Container;
 use super::pause::Pause;
@@ -85,6 +86,7 @@ pub(super) fn resume(
     };
     match open() {
         Ok((captured, container)) => {
+            let _transfer = container.begin_transfer()?;
             stream::write_result(&mut output, Ok(captured))?;
             stream::send(output, None, |it| {
                 container.send(name, None, skip, it).map_err(explain)
@@ -225,8 +227,13 @@ impl<'a> Source<'a> {
                         .any(|it| it == name)
                 };
                 // One that is still being sent goes next time.
-                let _ = container
-                    .delete_snapshots(|it| snapshot::owner(it) == Some(owner) && !is_needed(it));
+                let _ = container.delete_snapshots(Reason::Expired(Expiry::Unreferenced), |it| {
+                    snapshot::owner(it) == Some(owner) && !is_needed(it)
+                });
+                ensure!(
+                    image.used.is_none() || disk::reserve_headroom(image)?.allows_snapshot(),
+                    "the volume's worker has no room for a snapshot: free some space, or move a volume"
+                );
                 // An increment would carry the freed blocks as zeros.
                 if parent.is_none() && is_writable {
                     disk::trim(&image.volume);
@@ -274,11 +281,13 @@ impl<'a> Source<'a> {
                 owner,
                 parent,
             } => {
+                let transfer = container.begin_transfer()?;
                 let name = container.snapshot(owner)?;
                 let (container, parent) = (container.clone(), parent.clone());
                 Ok(Prepared {
                     captured: describe(&container, &name, parent.is_some())?,
                     produce: Box::new(move |it| {
+                        let _transfer = transfer;
                         container
                             .send(&name, parent.as_deref(), 0, it)
                             .map_err(explain)
@@ -373,7 +382,7 @@ fn directory(path: String, room: Option<u64>) -> Result<Prepared> {
 
 /// A lack of space kills `btrfs send`, whose own error would not say why.
 fn explain(error: anyhow::Error) -> anyhow::Error {
-    if disk::Space::read().is_ok_and(|it| it.is_short()) {
+    if disk::Space::read().is_ok_and(|it| it.is_crowded()) {
         error.context("the volume's worker is short of space, and deletes its snapshots: free some, and try again")
     } else {
         error

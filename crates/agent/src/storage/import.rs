@@ -2,15 +2,23 @@
 
 use std::fs::{self, File};
 use std::io::BufRead;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
+use daemon::timestamp::{rfc3339, signed_unix_seconds};
+use deletion::{Asset, Deletion, Expiry, Reason};
 use nix::fcntl::{AT_FDCWD, PosixFadviseAdvice, RenameFlags, posix_fadvise, renameat2};
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
 
+use super::container::ORIGINAL_EXISTS;
 use super::sparse::Map;
 use super::volume::{self, Image};
 use super::{disk, stream, system};
+
+/// Follows the number in the name of a static directory that a restore has replaced.
+const REPLACED: &str = ".replaced-";
 
 /// Stages the archive of an image, and reads it back from the disk.
 pub(super) fn image(image: &Image, input: impl BufRead) -> Result<()> {
@@ -54,13 +62,15 @@ pub(super) fn files_as_image(image: &Image, input: impl BufRead) -> Result<()> {
     Ok(nix::mount::umount(&*target)?)
 }
 
-/// Replaces a static directory atomically. Running pods keep the old one, until [`discard_replaced`].
+/// Replaces a static directory atomically. Running pods keep the old one, which stays until [`expire_replaced`] deletes it.
 pub(super) fn directory(number: u32, input: impl BufRead) -> Result<()> {
-    let (path, other) = (volume::directory(number), replaced(number));
-    discard_replaced(number)?;
+    let path = volume::directory(number);
+    let other = format!("{path}{REPLACED}{}", rfc3339(SystemTime::now()));
     fs::create_dir_all(&path)?;
     fs::create_dir(&other)?;
-    extract(&other, input).inspect_err(|_| drop(discard_replaced(number)))?;
+    let discard =
+        || Deletion::decide(Asset::StagedCopy, &other, ORIGINAL_EXISTS)?.remove_directory(&other);
+    extract(&other, input).inspect_err(|_| drop(discard()))?;
     renameat2(
         AT_FDCWD,
         &*other,
@@ -72,12 +82,20 @@ pub(super) fn directory(number: u32, input: impl BufRead) -> Result<()> {
     Ok(File::open(volume::STATIC_ROOT)?.sync_all()?)
 }
 
-pub(super) fn discard_replaced(number: u32) -> Result<()> {
-    system::unless_missing(fs::remove_dir_all(replaced(number)))
-}
-
-fn replaced(number: u32) -> String {
-    format!("{}.replaced", volume::directory(number))
+/// Deletes the static directories that a restore replaced more than a day ago.
+pub(super) fn expire_replaced(now: SystemTime) -> Result<()> {
+    for name in system::names(volume::STATIC_ROOT)?
+        .iter()
+        .filter(|name| name.contains(REPLACED))
+    {
+        let path = volume::directory(name);
+        // The exchange has set this time.
+        if signed_unix_seconds(now) - fs::symlink_metadata(&path)?.ctime() > 86_400 {
+            Deletion::decide(Asset::VolumeData, &path, Reason::Expired(Expiry::Retention))?
+                .remove_directory(&path)?;
+        }
+    }
+    Ok(())
 }
 
 fn extract(directory: &str, input: impl BufRead) -> Result<()> {

@@ -4,8 +4,10 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixDatagram;
 
 use anyhow::{Context as _, Result};
+use deletion::Reason;
 use serde::{Deserialize, Serialize};
 
 use super::snapshot::{Capture, Receive};
@@ -69,8 +71,8 @@ pub enum Job {
         #[serde(default)]
         wants_snapshots: bool,
     },
-    /// Delete all other copies of this volume.
-    KeepOnly(Location),
+    /// Delete this image of a volume.
+    DeleteCopy(Location, Reason),
     /// Empty these static directories. Their files are kept beside them.
     SetAside(Vec<u32>),
     /// Stop kubelet, and the pods that use local volumes.
@@ -103,6 +105,7 @@ impl Job {
 }
 
 pub(crate) fn run(job: &str) -> Result<()> {
+    deletion::set_fallback_log(log_to_journal);
     // Without the line buffer of `Stdout`.
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     system::enlarge_pipe(io::stdin());
@@ -144,15 +147,26 @@ pub(crate) fn run(job: &str) -> Result<()> {
             wants_snapshots,
             BufReader::new(io::stdin()),
         ),
-        Job::KeepOnly(Location { volume, store }) => match store {
-            Store::Image(copy) => disk::delete(|it| it.volume == volume && it.copy != copy),
-            Store::Directory(number) => import::discard_replaced(number),
-        },
+        Job::DeleteCopy(Location { volume, store }, reason) => disk::delete(reason, |it| {
+            it.volume == volume && Store::Image(it.copy) == store
+        }),
         Job::SetAside(numbers) => numbers.into_iter().try_for_each(disk::set_aside),
         Job::StopPods => pause::stop_pods(),
         Job::StartPods => pause::start_pods(),
     };
     write_result(output, result)
+}
+
+/// A job's own output goes to the provisioner, and not to this host's log.
+fn log_to_journal(line: &str) {
+    // The priority is daemon.info. A journal that is stuck must not hold up a volume.
+    let _ = UnixDatagram::unbound().and_then(|socket| {
+        socket.set_nonblocking(true)?;
+        socket.send_to(
+            format!("<30>gatehouse-storage: {line}").as_bytes(),
+            "/run/systemd/journal/dev-log",
+        )
+    });
 }
 
 fn import(
@@ -166,7 +180,9 @@ fn import(
         Store::Image(copy) => copy,
         Store::Directory(number) => return import::directory(number, input),
     };
-    disk::delete(|it| it.volume == volume && it.is_staged && Some(it.copy) != current)?;
+    disk::delete(container::ORIGINAL_EXISTS, |it| {
+        it.volume == volume && it.is_staged && Some(it.copy) != current
+    })?;
     let image = Image {
         volume,
         copy,
@@ -179,5 +195,5 @@ fn import(
         Some(_) => import::files_as_image(&image, input),
         None => import::image(&image, input),
     };
-    result.inspect_err(|_| drop(disk::remove(&image)))
+    result.inspect_err(|_| drop(disk::discard(&image)))
 }

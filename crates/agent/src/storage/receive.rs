@@ -52,7 +52,7 @@ pub(super) fn run(request: &Receive, input: impl BufRead) -> Result<()> {
         });
         if result.is_err() && container.received().is_none() {
             // There is nothing to resume.
-            disk::remove(&image)?;
+            disk::discard(&image)?;
         }
         return result;
     };
@@ -85,7 +85,7 @@ fn open(request: &Receive) -> Result<(Image, File)> {
     };
     ensure!(Some(copy) != request.current, "the copy is in service");
     let continues = request.snapshot.is_incremental || request.resume_at.is_some_and(|it| it > 0);
-    disk::delete(|it| {
+    disk::delete(container::ORIGINAL_EXISTS, |it| {
         it.volume == *volume
             && it.is_staged
             && Some(it.copy) != request.current

@@ -95,6 +95,9 @@ pub struct Inventory {
     /// Whether it has Btrfs and its tools, which volumes with snapshots need.
     #[serde(default)]
     pub has_btrfs: bool,
+    /// Whether its disk is so full that volumes may get no snapshots, or lose them during a transfer.
+    #[serde(default)]
+    pub is_crowded: bool,
 }
 
 /// One copy of a volume.
@@ -429,7 +432,9 @@ pub fn to_quantity(bytes: u64) -> String {
     format!("{}Mi", bytes >> 20)
 }
 
-fn seconds(time: &str) -> Option<i64> {
+/// Converts a time of RFC 3339 to seconds since 1970.
+#[must_use]
+pub fn seconds(time: &str) -> Option<i64> {
     Some(time.parse::<Timestamp>().ok()?.as_second())
 }
 

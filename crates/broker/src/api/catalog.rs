@@ -106,6 +106,20 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
         "description": "With restore_volumes: use the newest restore point at or before this time in UTC, such as 2026-12-24T10:15",
         "type": "string",
     });
+    update["restore_point"] = json!({
+        "description": "With back_up_volumes: keep the new restore point under this name. With restore_volumes: use the one with this name",
+        "type": "string",
+    });
+    update["delete_restore_point"] =
+        json!({"description": "The name of a restore point to delete", "type": "string"});
+    update["partial_restore"] = json!({
+        "description": "With restore_volumes: replace a claim's data without that of the claims that were captured with it",
+        "type": "boolean",
+    });
+    update["without_undo"] = json!({
+        "description": "With restore_volumes: take no undo point, and delete the data that is replaced",
+        "type": "boolean",
+    });
     update["convert_volume"] = json!({
         "description": "A claim, as NAMESPACE/NAME, whose volume gets snapshots; its pods are down while it is copied",
         "type": "string",

@@ -2,6 +2,8 @@
 //!
 //! Every call that destroys something takes a [`Permit`], which only [`decide`] makes.
 
+use deletion::{Expiry, Reason};
+
 use crate::decisions::volumes;
 use crate::driver::NodeFacts;
 use crate::model::clock::{Millis, after};
@@ -17,6 +19,8 @@ const MAX_KEPT_HOSTS: usize = 2;
 pub(crate) enum Asset<'a> {
     /// A node with its volumes. The facts must have been observed just before.
     Node(&'a Slot, &'a NodeFacts),
+    /// The writes since the backups in the facts' `rollbacks`, on a node that is down and stays.
+    RecentWrites(&'a Slot, &'a NodeFacts),
     /// All nodes.
     Installation,
     /// The provider's host with this key, and its disks.
@@ -37,7 +41,14 @@ pub(crate) struct OtherBytes {
 }
 
 /// Proof that the gate has agreed.
-pub(crate) struct Permit(());
+pub(crate) struct Permit(Expiry);
+
+impl Permit {
+    /// Why the backups that it was given for may be deleted.
+    pub(crate) fn backup_reason(&self) -> Reason {
+        Reason::Expired(self.0)
+    }
+}
 
 /// Why something stays.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +70,16 @@ pub(crate) fn decide(
 ) -> Result<Permit, Refusal> {
     let is_unneeded = match asset {
         Asset::Node(slot, facts) => check_node(cluster, slot, facts, at).map(|()| true)?,
+        Asset::RecentWrites(_, facts) if facts.is_up == Some(true) => {
+            return Err(Refusal::Recovered);
+        }
+        Asset::RecentWrites(slot, facts) => {
+            let only_rollbacks = NodeFacts {
+                claims: Some(Vec::new()),
+                ..facts.clone()
+            };
+            check_node(cluster, slot, &only_rollbacks, at).map(|()| true)?
+        }
         // A failed cluster was never handed over, and `Deleting` follows a request and the final backup.
         Asset::Installation => matches!(cluster.phase, Phase::Failed | Phase::Deleting),
         Asset::Host(key) => has_left(cluster, key, at)?,
@@ -67,7 +88,11 @@ pub(crate) fn decide(
             cluster.phase == Phase::Deleted && purge_at(cluster, at).is_some_and(|it| it <= at.now)
         }
     };
-    is_unneeded.then_some(Permit(())).ok_or(Refusal::Needed)
+    let expiry = match asset {
+        Asset::Backup { index, .. } if index < at.config.backups.keep => Expiry::Quota,
+        _ => Expiry::Retention,
+    };
+    is_unneeded.then_some(Permit(expiry)).ok_or(Refusal::Needed)
 }
 
 fn check_node(

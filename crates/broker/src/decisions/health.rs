@@ -138,7 +138,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         in_outage: Vec::new(),
         at: *at,
     };
-    let has_work = review.has_work(cluster);
+    let has_work = review.has_work(cluster) || !review.rescues(cluster).is_empty();
     if let Some(health) = &mut cluster.health {
         health.needs_replacement = has_work;
         if !has_work && health.problems.is_empty() {
@@ -192,9 +192,18 @@ pub(crate) fn record_removal(cluster: &mut Cluster, node: &str, facts: &NodeFact
     if let Some(slot) = cluster.slot_mut(node) {
         // If it stays after all, it has to join again.
         slot.stage = Stage::Joining;
-        if !facts.rollbacks.is_empty() {
-            slot.rolled_back = bounded(&Vec::from_iter(facts.rollbacks.keys().cloned()));
-        }
+    }
+    record_rollbacks(cluster, node, facts);
+}
+
+/// Records that a node's disk has newer data of the claims that are about to be restored.
+pub(crate) fn record_rollbacks(cluster: &mut Cluster, node: &str, facts: &NodeFacts) {
+    if let Some(slot) = cluster
+        .slot_mut(node)
+        .filter(|_| !facts.rollbacks.is_empty())
+    {
+        let claims = BTreeSet::from_iter(slot.rolled_back.iter().chain(facts.rollbacks.keys()));
+        slot.rolled_back = bounded(&Vec::from_iter(claims.into_iter().cloned()));
     }
 }
 
@@ -219,11 +228,20 @@ fn record_loss(cluster: &mut Cluster, node: &str, claims: &[String], now: Millis
 
 /// The cluster with its next check due now, if its tenant is reading old notices. Polling costs at most one check in [`FRESH_FOR`].
 pub(crate) fn check_for_reader(cluster: &Cluster, now: Millis) -> Option<Cluster> {
-    let is_old = now >= after(cluster.health.as_ref()?.checked, FRESH_FOR);
-    (is_old && cluster.check_at > now).then(|| Cluster {
-        check_at: now,
-        ..cluster.clone()
-    })
+    (cluster.health.is_some() && is_old_for_reader(cluster, now) && cluster.check_at > now).then(
+        || Cluster {
+            check_at: now,
+            ..cluster.clone()
+        },
+    )
+}
+
+/// Whether the cluster has had no check within [`FRESH_FOR`].
+pub(crate) fn is_old_for_reader(cluster: &Cluster, now: Millis) -> bool {
+    cluster
+        .health
+        .as_ref()
+        .is_none_or(|it| now >= after(it.checked, FRESH_FOR))
 }
 
 /// Whether the last check is too old to say anything, or is from another clock.

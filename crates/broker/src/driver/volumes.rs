@@ -3,6 +3,18 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::clock::Millis;
+use crate::model::record::VolumeRequest;
+
+/// One attempt at a tenant's request.
+#[derive(Clone, Copy, Debug)]
+pub struct VolumeChange<'a> {
+    /// What the tenant has asked for.
+    pub request: &'a VolumeRequest,
+    /// When it did so.
+    pub requested: Millis,
+    /// The bounds of an undo point.
+    pub rules: BackupRules,
+}
 
 /// The bounds of one backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +68,7 @@ pub struct VolumeResult {
 pub struct RestorePoint {
     /// `NAMESPACE/NAME`
     pub claim: String,
-    /// `2026-12-24T10:15:00Z`
-    pub time: String,
-    /// The approximate size of the data.
-    pub bytes: u64,
+    /// Its time, its size and its kind.
+    #[serde(flatten)]
+    pub details: tenant_api::RestorePoint,
 }

@@ -106,7 +106,7 @@ impl Reporter<'_> {
             .repaired
             .is_some_and(|it| self.at.now < it + DAY)
         {
-            let text = "its volumes' repository was damaged and is repaired, and older restore points may be lost: check the backups' disk";
+            let text = "its volumes' repository was damaged, so a new one has taken its place, and older restore points may be unreadable: check the backups' storage";
             problems.push(problem("backup", 0, text));
         }
         if cluster

@@ -59,6 +59,11 @@ pub struct OffsiteBackup {
     pub attempted: u64,
     /// Why that one failed.
     pub error: Option<String>,
+    /// When a damaged repository, which still exists, was last replaced by a new one.
+    pub damaged: Option<u64>,
+    /// What the provisioner expects the repository to hold. The broker only keeps it for the host that takes the next backup.
+    #[serde(skip_serializing_if = "serde_json::Value::is_null")]
+    pub ledger: serde_json::Value,
 }
 
 impl Infrastructure {

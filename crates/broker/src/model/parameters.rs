@@ -72,6 +72,7 @@ impl Parameters {
             &[
                 &known[..],
                 &volumes::NAMES,
+                &volumes::OPTIONS,
                 &settings::FIELDS.map(|it| it.0),
             ]
             .concat(),
@@ -225,6 +226,19 @@ mod tests {
             (
                 json!({"back_up_volumes": true, "convert_volume": "a/b"}),
                 "an update takes only one",
+            ),
+            (json!({"restore_point": "a"}), "parameters.restore_point"),
+            (
+                json!({"back_up_volumes": true, "restore_point": "a b"}),
+                "parameters.restore_point",
+            ),
+            (
+                json!({"back_up_volumes": true, "without_undo": true}),
+                "parameters.without_undo",
+            ),
+            (
+                json!({"restore_volumes": [{"claim": "a/b"}], "backup": "2026-12-24", "restore_point": "a"}),
+                "parameters.restore_point",
             ),
             (json!({"worker": 3}), "unknown parameter `worker`"),
             (json!({"name": "acme"}), "unknown parameter `name`"),

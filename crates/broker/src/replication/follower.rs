@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use deletion::{Asset, Deletion, Expiry, Reason};
 use tokio::sync::Notify;
 
 use super::environment::Environment;
@@ -133,7 +134,13 @@ impl Follower {
             // listing. The store decides, because the view may lag and omits records that it cannot read.
             let record = broker.transaction().entry(&keys::cluster(cluster)).await?;
             if record.is_none() {
-                backups::remove_directory(&directory.join(cluster))?;
+                let purged = directory.join(cluster);
+                Deletion::decide(
+                    Asset::Repository,
+                    purged.display(),
+                    Reason::Expired(Expiry::Retention),
+                )?
+                .remove_directory(&purged)?;
             }
         }
         mirror::sync(directory)?;

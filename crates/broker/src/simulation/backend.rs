@@ -9,11 +9,11 @@ use super::world::{MINUTE, Machine, RACKS, State, World};
 use crate::decisions::gate::Permit;
 use crate::decisions::schedule::{Lane, Task};
 use crate::decisions::volumes;
-use crate::driver::{BackupReport, BackupRules, Context, Report};
+use crate::driver::{BackupReport, BackupRules, Context, NodeFacts, Report, VolumeChange};
 use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize};
 use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Rollout, Subject, VolumeRequest};
+use crate::model::record::{Cluster, Rollout, Subject};
 use crate::model::situation::{Policy, Situation};
 use crate::storage::view::Job;
 use crate::tasks::{Backend, Desired};
@@ -264,12 +264,38 @@ impl Backend for Simulated<'_> {
     fn change_volumes(
         &self,
         _: &Desired<'_>,
-        _: &VolumeRequest,
+        _: &VolumeChange<'_>,
         _: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
         self.wait(MINUTE, FailureKind::Step)?
             .need_api(&self.job.key)
             .map(|()| Vec::new())
+    }
+
+    fn rescue_volumes(
+        &self,
+        desired: &Desired<'_>,
+        node: &str,
+        claims: &[String],
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        let key = desired.cluster.key_of(node);
+        let world = self.wait(MINUTE, FailureKind::Step)?;
+        world.need_api(&self.job.key)?;
+        let machine = world.machines[&key].clone();
+        let mut facts = NodeFacts {
+            is_up: Some(world.is_up(&machine)),
+            claims: Some(machine.volumes.clone()),
+            rollbacks: world.rollbacks(&machine),
+        };
+        facts.rollbacks.retain(|claim, _| claims.contains(claim));
+        drop(world);
+        context.confirm_removal(node, &facts)?;
+        let mut world = self.world()?;
+        world.note(&format!("{key} gives up {claims:?}"));
+        world.count("rescue from a held worker");
+        world.relocate(&key, claims);
+        Ok(())
     }
 
     fn delete_backup(&self, cluster: &str, file: &str, _: &Permit) -> Result<(), Failure> {

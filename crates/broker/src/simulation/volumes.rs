@@ -24,6 +24,10 @@ impl World {
             .or_default()
             .extend(machine.databases.clone());
         report.protected.extend(machine.databases.clone());
+        if !self.is_up(machine) && self.target(machine).is_some() {
+            let groups = self.portable(machine).into_iter().map(|claim| vec![claim]);
+            report.separable.insert(node.clone(), groups.collect());
+        }
         report.portable.insert(node.clone(), self.portable(machine));
         report
             .rollbacks
@@ -94,15 +98,24 @@ impl World {
 
     /// Gives a node's portable databases to another worker, once the gate has agreed. The others stay among its volumes.
     pub(super) fn evacuate(&mut self, key: &str) {
+        self.relocate(key, &self.machines[key].databases.clone());
+        self.lose_databases(key);
+    }
+
+    /// Gives these databases of a node to another worker, as far as they are portable.
+    pub(super) fn relocate(&mut self, key: &str, claims: &[String]) {
         let machine = self.machines[key].clone();
         let Some(target) = self.target(&machine) else {
-            return self.lose_databases(key);
+            return;
         };
-        let (portable, site) = (
-            self.portable(&machine),
-            self.sites[&machine.cluster].clone(),
-        );
-        for claim in self.rollbacks(&machine).keys() {
+        let mut portable = self.portable(&machine);
+        portable.retain(|claim| claims.contains(claim));
+        let site = self.sites[&machine.cluster].clone();
+        for claim in self
+            .rollbacks(&machine)
+            .keys()
+            .filter(|claim| claims.contains(claim))
+        {
             self.count("rollback");
             let lost = machine
                 .seen_down
@@ -132,7 +145,6 @@ impl World {
             .expect("it was just found")
             .databases
             .extend(portable);
-        self.lose_databases(key);
     }
 
     fn lose_databases(&mut self, key: &str) {

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 
+use deletion::{Asset, Deletion, Expiry, Reason};
 use serde::{Deserialize, Serialize};
 
 use super::backups::{self, PARTIAL};
@@ -103,8 +104,21 @@ pub(crate) async fn copy(
                 backups::create_directory(to.parent().unwrap_or(target))?;
                 fs::rename(staging.join(path), to)?;
             }
-            for path in local.keys().filter(|it| !wanted.contains_key(*it)) {
-                backups::remove_file(&target.join(path))?;
+            let obsolete = Vec::from_iter(local.keys().filter(|it| !wanted.contains_key(*it)));
+            if let [first, others @ ..] = &obsolete[..] {
+                let name = format!(
+                    "{} and {} more of that replica",
+                    target.join(first).display(),
+                    others.len()
+                );
+                let deletion = Deletion::decide(
+                    Asset::BackupFile,
+                    name,
+                    Reason::Expired(Expiry::Unreferenced),
+                )?;
+                obsolete
+                    .iter()
+                    .try_for_each(|path| deletion.remove_file(target.join(path)))?;
             }
             return backups::remove_directory(staging);
         }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use config::broker::{Release, Template};
 
 use crate::decisions::gate::Permit;
-use crate::driver::{BackupReport, BackupRules, Context, Report};
+use crate::driver::{BackupReport, BackupRules, Context, Report, VolumeChange};
 use crate::hosts::provider::{self, Acquire, Host, Listed, Resize};
 use crate::model::failure::Failure;
-use crate::model::record::{Cluster, Rollout, Shape, Subject, VolumeRequest};
+use crate::model::record::{Cluster, Rollout, Shape, Subject};
 use crate::model::situation::Situation;
 
 /// One job's access to the outside. `live` has the real one, and `simulation` another.
@@ -67,10 +67,17 @@ pub(crate) trait Backend: Sync {
         rules: &BackupRules,
         context: &dyn Context,
     ) -> Result<BackupReport, Failure>;
+    fn rescue_volumes(
+        &self,
+        desired: &Desired<'_>,
+        node: &str,
+        claims: &[String],
+        context: &dyn Context,
+    ) -> Result<(), Failure>;
     fn change_volumes(
         &self,
         desired: &Desired<'_>,
-        request: &VolumeRequest,
+        change: &VolumeChange<'_>,
         context: &dyn Context,
     ) -> Result<Vec<String>, Failure>;
     fn delete_backup(&self, cluster: &str, file: &str, permit: &Permit) -> Result<(), Failure>;

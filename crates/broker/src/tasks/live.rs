@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use deletion::{Asset, Deletion};
+
 use super::claim::Claim;
 use super::{Backend, Desired};
 use crate::decisions::gate::Permit;
 use crate::decisions::volumes;
-use crate::driver::{self, BackupReport, BackupRules, Context, Report, Target};
+use crate::driver::{self, BackupReport, BackupRules, Context, Report, Target, VolumeChange};
 use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject, VolumeRequest};
+use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject};
 use crate::model::situation::Situation;
 use crate::replication;
 use crate::storage::backups;
@@ -178,20 +180,37 @@ impl Backend for Claim<'_> {
     fn change_volumes(
         &self,
         desired: &Desired<'_>,
-        request: &VolumeRequest,
+        change: &VolumeChange<'_>,
         context: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
+        let result = self
+            .broker
+            .driver
+            .change_volumes(&self.target(desired), change, context);
+        // A restore that fails may have added an undo point too.
+        self.share(desired).and(result)
+    }
+
+    fn rescue_volumes(
+        &self,
+        desired: &Desired<'_>,
+        node: &str,
+        claims: &[String],
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
         self.broker
             .driver
-            .change_volumes(&self.target(desired), request, context)
+            .rescue_volumes(&self.target(desired), node, claims, context)
     }
 
-    fn delete_backup(&self, cluster: &str, file: &str, _: &Permit) -> Result<(), Failure> {
+    fn delete_backup(&self, cluster: &str, file: &str, permit: &Permit) -> Result<(), Failure> {
         let file = backups::path(&self.broker.config.backups, cluster, file);
-        backups::remove_file(&file).map_err(|it| file_failure(&file, &it))
+        Deletion::decide(Asset::BackupFile, file.display(), permit.backup_reason())
+            .and_then(|deletion| deletion.remove_file(&file))
+            .map_err(|it| file_failure(&file, &it))
     }
 
-    fn purge(&self, cluster: &Cluster, _: &Permit) -> Result<(), Failure> {
+    fn purge(&self, cluster: &Cluster, permit: &Permit) -> Result<(), Failure> {
         let directory = self.broker.config.backups.directory.join(&cluster.name);
         // The record lists no backup any more, and the cluster's own bundle may be gone.
         let policy = &self.broker.view.policy;
@@ -204,7 +223,13 @@ impl Backend for Claim<'_> {
         );
         target.backup = backups::newest(&directory);
         self.broker.driver.purge(&target)?;
-        backups::remove_directory(&directory).map_err(|it| file_failure(&directory, &it))?;
+        Deletion::decide(
+            Asset::Repository,
+            directory.display(),
+            permit.backup_reason(),
+        )
+        .and_then(|deletion| deletion.remove_directory(&directory))
+        .map_err(|it| file_failure(&directory, &it))?;
         self.write(async |transaction| {
             // A new cluster may have taken its ID meanwhile.
             let current: Option<Cluster> = transaction.get(&keys::cluster(&cluster.name)).await?;

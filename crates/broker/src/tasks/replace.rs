@@ -1,16 +1,30 @@
 //! One step of a replacement: repair, acquire a spare and join it, or remove the host that is no longer needed.
 
-use super::converge;
 use super::session::Session;
+use super::{converge, rescue};
 use crate::decisions::limits;
+use crate::driver::Report;
 use crate::model::failure::{Failure, FailureKind};
 
 const OUTAGE: &str = "hosts of several clusters failed together, so they are not replaced: fix the cause, or run `provisioner fleet resume` to replace them";
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
+    let report = session.check()?;
+    let rescues = converge::review_of(session, &report).rescues(&session.cluster());
+    // A rescue that fails must not keep the cluster from getting its spare.
+    let mut rescued = Ok(());
+    for (node, claims) in &rescues {
+        rescued = rescued.and(rescue::run(session, node, claims));
+    }
+    change_hosts(session, rescues.is_empty().then_some(report)).and(rescued)
+}
+
+/// `fresh`: the result of a check since which nothing was changed.
+fn change_hosts(session: &Session<'_>, mut fresh: Option<Report>) -> Result<(), Failure> {
     let mut has_repaired = false;
     loop {
-        let (report, cluster) = (session.check()?, session.cluster());
+        let report = fresh.take().map_or_else(|| session.check(), Ok)?;
+        let cluster = session.cluster();
         let review = converge::review_of(session, &report);
         let Some(slot) = review.needs_spare(&cluster) else {
             return match review.has_work(&cluster) {

@@ -2,59 +2,51 @@
 
 use super::backup;
 use super::session::Session;
-use crate::driver::BackupReport;
-use crate::model::clock::{Millis, rfc3339_seconds};
+use crate::driver::{BackupReport, VolumeChange};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::VolumeRequest;
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let cluster = session.cluster();
-    let Some(mut request) = cluster.volume_request().cloned() else {
+    let Some(request) = cluster.volume_request() else {
         return Ok(());
     };
-    let ([title, _], has_password) = (
-        request.titles(),
-        cluster.backups.first().is_some_and(|it| it.has_volumes),
-    );
-    match &mut request {
-        VolumeRequest::BackUp if has_password => {
-            return complete(&backup::add_point(session, title, |_| ())?);
+    let [title, _] = request.titles();
+    // A restore point needs a backup file with its password.
+    let back_up = || match cluster.backups.first().is_some_and(|it| it.has_volumes) {
+        true => backup::add_point(session, title, |_| ()),
+        false => backup::take(session, title),
+    };
+    let change = || {
+        let cluster = session.progress(title)?;
+        let change = VolumeChange {
+            request,
+            requested: cluster.operation.started,
+            rules: session.backend.backup_rules(&cluster),
+        };
+        let working = session.with_working_nodes(&cluster);
+        session
+            .backend
+            .change_volumes(&session.desired(&working), &change, &session.call(title))
+    };
+    match request {
+        VolumeRequest::BackUp => complete(&back_up()?),
+        // The volumes that were backed up get the name even if another has failed.
+        VolumeRequest::BackUpAs(_) => complete(&back_up()?).and(change().map(drop)),
+        VolumeRequest::DeletePoint(_) => change().map(drop),
+        VolumeRequest::Restore { .. } | VolumeRequest::Convert(_) => {
+            let notices = change()?;
+            session.update(|it| {
+                // Until the next restore point, a rescue would bring back the replaced data.
+                it.volumes.last_run = 0;
+                // Those of the last check are about the data that is now replaced.
+                if let Some(health) = &mut it.health {
+                    health.volume_notices.clone_from(&notices);
+                }
+            })?;
+            Ok(())
         }
-        VolumeRequest::BackUp => return complete(&backup::take(session, title)?),
-        VolumeRequest::Restore { claims, time } => {
-            *time = Some(restore_time(time.as_deref(), cluster.operation.started));
-            if has_password && claims.iter().any(|it| it.new_name.is_none()) {
-                // The restore can then be undone. A volume that cannot be read must not prevent it.
-                backup::add_point(session, title, |it| it.keeps_all = true)?;
-            }
-        }
-        VolumeRequest::Convert(_) => {}
     }
-    let cluster = session.progress(title)?;
-    let working = session.with_working_nodes(&cluster);
-    let notices = session.backend.change_volumes(
-        &session.desired(&working),
-        &request,
-        &session.call(title),
-    )?;
-    let update = session.update(|it| {
-        // Until the next restore point, a rescue would bring back the replaced data.
-        it.volumes.last_run = 0;
-        // Those of the last check are about the data that is now replaced.
-        if let Some(health) = &mut it.health {
-            health.volume_notices.clone_from(&notices);
-        }
-    });
-    update.map(drop)
-}
-
-/// A request never selects a restore point that was taken after it.
-fn restore_time(wanted: Option<&str>, requested: Millis) -> String {
-    let latest = rfc3339_seconds(requested.saturating_sub(1000));
-    let is_earlier = |it: &&str| latest.get(..it.len()).is_some_and(|latest| *it < latest);
-    wanted
-        .filter(is_earlier)
-        .map_or(latest.clone(), str::to_owned)
 }
 
 fn complete(report: &BackupReport) -> Result<(), Failure> {
@@ -68,19 +60,4 @@ fn complete(report: &BackupReport) -> Result<(), Failure> {
             format!("the volume of {claim} was not backed up: {cause}"),
         ))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixtures::{HOUR, MONDAY};
-
-    #[test]
-    fn a_restore_does_not_select_the_point_that_it_takes_first() {
-        let time = |wanted| restore_time(wanted, MONDAY + HOUR);
-        assert_eq!(time(Some("2026-12-20")), "2026-12-20");
-        for wanted in [None, Some("2026-12-21"), Some("2027-01-01T00:00:00Z")] {
-            assert_eq!(time(wanted), "2026-12-21T00:59:59Z");
-        }
-    }
 }

@@ -2,6 +2,9 @@
 //!
 //! A snapshot has what a backup file has, at the paths where it was staged.
 
+mod ledger;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -9,14 +12,20 @@ use std::time::Duration;
 use agent::sha256;
 use anyhow::{Context as _, Result, bail, ensure};
 use config::platform::OffsiteBackups;
+use deletion::{Asset, Deletion, Expiry, Reason};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+pub(crate) use self::ledger::Ledger;
 use super::Header;
 use crate::backup::restic::{self, Restic};
+use crate::backup::store::{
+    self, DataPart, Diagnosis, MAX_GENERATION_STEP, SnapshotStore as _, Stored,
+};
 use crate::host::environment::CancelToken;
 use crate::host::remote::Pipe;
 use crate::model::bundle::Bundle;
+use crate::model::catalog::parse_time;
 use crate::model::input::read_as;
 use crate::model::plan::action::OffsiteRepository;
 
@@ -26,10 +35,19 @@ pub(crate) const HEADER: &str = "/var/lib/gatehouse/offsite/header.json";
 /// The clusters' backups as of one moment.
 pub(crate) const FROZEN: &str = "/var/lib/gatehouse/backups/.frozen";
 const MIN_PASSWORD_CHARS: usize = 16;
-/// Each backup reads this part of the repository again.
-const CHECK_PARTS: u64 = 24;
+/// One part of the data is read each day. Stores bill for downloads, and some allow only the stored size in a month.
+const CHECK_PARTS: u64 = 30;
 
-pub(crate) struct Repository(Restic);
+/// All generations of the repository.
+pub(crate) struct Repository(pub(in crate::backup) Restic);
+
+/// The files of a new backup.
+pub(crate) struct Content<'a> {
+    pub paths: &'a [&'a str],
+    pub excluded: &'a [String],
+    /// The file among them that is read back.
+    pub header: &'a str,
+}
 
 /// One scheduled backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -86,42 +104,108 @@ impl Repository {
         .map(Self)
     }
 
-    /// Oldest first.
-    pub(crate) fn snapshots(&self) -> Result<Vec<Snapshot>> {
+    /// The generations that exist or cannot be opened, oldest first, each with its snapshots. A deleted one is empty or missing.
+    fn generations(&self) -> Result<Vec<(Restic, Result<BTreeSet<String>>)>> {
+        let mut found = Vec::new();
+        let mut number = 0;
+        let mut end = MAX_GENERATION_STEP;
+        let mut has_failed = false;
+        while number <= end {
+            let restic = self.0.with_generation(number);
+            let listed = restic.snapshots();
+            // Two failures in a row are those of the store, and each takes a minute.
+            if std::mem::replace(&mut has_failed, listed.is_err()) && listed.is_err() {
+                break;
+            }
+            if let Some(listed) = listed.transpose() {
+                found.push((restic, listed));
+                end = number + MAX_GENERATION_STEP;
+            }
+            number += 1;
+        }
         ensure!(
-            self.0.probe()?,
+            !found.is_empty(),
             "there is no off-site backup of this zone with this password: check `backups`"
         );
-        restic::summary(&self.0.run(&["snapshots", "--no-lock", "--json"])?)
+        Ok(found)
+    }
+
+    /// Oldest first. It fails if the newest generation cannot be read, so that an old backup is never taken for the latest.
+    pub(crate) fn snapshots(&self) -> Result<Vec<Snapshot>> {
+        let mut all = Vec::new();
+        for (restic, listed) in self.generations()?.into_iter().rev() {
+            let described = listed.and_then(|_| {
+                restic::summary::<Vec<Snapshot>>(&restic.run(&[
+                    "snapshots",
+                    "--no-lock",
+                    "--json",
+                ])?)
+            });
+            match described {
+                Err(_) if !all.is_empty() => {}
+                described => all = [described?, all].concat(),
+            }
+        }
+        Ok(all)
+    }
+
+    /// The generation that has a backup.
+    fn locate(&self, id: &str) -> Result<Restic> {
+        let mut failure = None;
+        for (restic, listed) in self.generations()?.into_iter().rev() {
+            match listed {
+                // restic's own word for the newest snapshot.
+                Ok(ids) if id == "latest" && !ids.is_empty() && failure.is_none() => {
+                    return Ok(restic);
+                }
+                Ok(ids) if ids.iter().any(|full| full.starts_with(id)) => return Ok(restic),
+                listed => failure = listed.err().or(failure),
+            }
+        }
+        Err(failure.unwrap_or_else(|| {
+            anyhow::anyhow!("the store does not list the backup {id}: see `platform backup list`")
+        }))
     }
 
     pub(super) fn header(&self, id: &str) -> Result<Header> {
-        let text = Zeroizing::new(self.0.run(&["dump", "--no-lock", "--", id, HEADER])?);
+        let text =
+            Zeroizing::new(
+                self.locate(id)?
+                    .run(&["dump", "--no-lock", "--", id, HEADER])?,
+            );
         Header::parse(text.as_bytes())
             .with_context(|| format!("the backup {id} is from a newer provisioner"))
     }
 
     /// Its output is a tar archive.
-    pub(super) fn archive(&self, id: &str) -> Result<Pipe> {
-        let mut pipe = self
-            .0
-            .start(&["dump", "--no-lock", "--archive=tar", "--", id, "/"])?;
+    pub(in crate::backup) fn archive(&self, id: &str) -> Result<Pipe> {
+        let mut pipe =
+            self.locate(id)?
+                .start(&["dump", "--no-lock", "--archive=tar", "--", id, "/"])?;
         pipe.close_input();
         Ok(pipe)
     }
 
-    /// Stores these paths, verifies the repository, and deletes the backups that have expired. `turn` selects the data to read.
+    /// Checks the repository, stores a backup, and deletes those that have expired. Returns the new backup's ID.
+    ///
+    /// The caller must keep the ledger after a failure too.
     pub(crate) fn add(
         &self,
-        paths: &[&str],
-        excluded: &[String],
+        content: &Content<'_>,
         keep: Duration,
-        turn: u64,
-    ) -> Result<()> {
-        if !self.0.probe()? {
-            self.0.init()?;
+        ledger: &mut Ledger,
+        now: u64,
+    ) -> Result<String> {
+        let location = self.0.location();
+        if ledger.location != location {
+            *ledger = Ledger {
+                location,
+                ..Ledger::default()
+            };
         }
-        self.0.run(&["unlock"])?;
+        self.examine(ledger, keep, now)?;
+        let restic = self.0.with_generation(ledger.generation);
+        restic.run(&["unlock"])?;
         // Every host has the same files, with other inodes.
         let mut backup = vec![
             "backup",
@@ -131,26 +215,114 @@ impl Repository {
             "--ignore-inode",
             "--ignore-ctime",
         ];
-        backup.extend(excluded.iter().flat_map(|it| ["--exclude", it]));
-        backup.extend(paths);
-        let stored: restic::Stored = restic::summary(&self.0.run(&backup)?)?;
-        self.header(&stored.snapshot_id)?;
-        if let Some(packs) = self
-            .0
-            .find_damage(Some((turn % CHECK_PARTS + 1, CHECK_PARTS)))?
-        {
-            // The next backup stores again what is dropped here.
-            self.0.repair(&packs)?;
-            bail!("the repository was damaged, and earlier backups may be lost: check its storage");
-        }
-        let daily = format!("--keep-within-daily={}h", keep.as_secs().div_ceil(3600));
-        let forget = [
-            "forget",
-            "--group-by=host",
-            "--keep-within=24h",
-            &daily,
-            "--prune",
-        ];
-        self.0.run(&forget).map(drop)
+        backup.extend(content.excluded.iter().flat_map(|it| ["--exclude", it]));
+        backup.extend(content.paths);
+        let id = restic::summary::<Stored>(&restic.run(&backup)?)?.snapshot_id;
+        ledger.snapshots.insert(id.clone(), now);
+        ledger.is_suspect = true;
+        let returned =
+            Zeroizing::new(restic.run(&["dump", "--no-lock", "--", &id, content.header])?);
+        ensure!(
+            *returned == fs::read_to_string(content.header)?,
+            "the repository does not return what was stored: check its storage"
+        );
+        ledger.is_suspect = false;
+        self.expire(ledger, keep, now)
+            .context("the backup is stored, but the expired ones were not deleted")?;
+        Ok(id)
     }
+
+    /// Checks the current generation, and starts the next one if it is damaged.
+    fn examine(&self, ledger: &mut Ledger, keep: Duration, now: u64) -> Result<()> {
+        let mut restic = self.0.with_generation(ledger.generation);
+        // After a restore or a crash, the ledger is older than the repository.
+        while let Some(later) = self.later_generation(ledger.generation)? {
+            ledger.start_generation(later, now);
+            restic = self.0.with_generation(later);
+        }
+        let adopted = adopt_snapshots(&restic, ledger);
+        let mut schedule = ledger.schedule;
+        let due = schedule.advance(now, ledger::DAY_SECONDS, CHECK_PARTS);
+        let parts = if ledger.is_suspect {
+            vec![DataPart::ALL]
+        } else {
+            due
+        };
+        let needed = ledger.unexpired(keep);
+        if let Err(error) = adopted.and_then(|()| restic.as_store().inspect(&needed, &parts)) {
+            let diagnosis = store::diagnose(&restic, ledger.generation, &needed).map_err(|_| error);
+            if let Diagnosis::Damaged { successor, cause } =
+                diagnosis.context("cannot read the repository, and nothing was deleted")?
+            {
+                store::check_replacement_rate(&ledger.retired, now).context(cause)?;
+                ledger.start_generation(successor, now);
+            }
+        }
+        ledger.schedule = schedule;
+        Ok(())
+    }
+
+    fn later_generation(&self, current: u32) -> Result<Option<u32>> {
+        for number in current + 1..=current + MAX_GENERATION_STEP {
+            if self
+                .0
+                .with_generation(number)
+                .snapshots()?
+                .is_some_and(|ids| !ids.is_empty())
+            {
+                return Ok(Some(number));
+            }
+        }
+        Ok(None)
+    }
+
+    fn expire(&self, ledger: &mut Ledger, keep: Duration, now: u64) -> Result<()> {
+        let store = self.0.generation(ledger.generation);
+        let kept = BTreeSet::from_iter(ledger.unexpired(keep).into_iter().map(str::to_owned));
+        if kept.len() < ledger.snapshots.len() {
+            let listed = store.list_with(kept.iter().map(String::as_str))?;
+            let mut expired = &listed - &kept;
+            expired.retain(|id| ledger.snapshots.contains_key(id));
+            store.delete_snapshots(&expired, listed.len() - expired.len(), Expiry::Retention)?;
+            ledger.snapshots.retain(|id, _| kept.contains(id));
+        }
+        for number in ledger.expired_generations(keep, now) {
+            let store = self.0.generation(number);
+            let location = store.location();
+            store
+                .destroy(&Deletion::decide(
+                    Asset::Repository,
+                    &location,
+                    Reason::Expired(Expiry::Retention),
+                )?)
+                .with_context(|| format!("delete the damaged repository {location} by hand"))?;
+            // A restore finds the later generations only if their numbers have no large gap.
+            if store.snapshots()?.is_none() {
+                store.create()?;
+            }
+            ledger.retired.remove(&number);
+        }
+        Ok(())
+    }
+}
+
+/// Adds the listed snapshots to the ledger. It never removes one, because a listing may be incomplete.
+fn adopt_snapshots(restic: &Restic, ledger: &mut Ledger) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Described {
+        id: String,
+        time: String,
+    }
+    let listed = restic.snapshots()?.unwrap_or_default();
+    if listed.iter().all(|id| ledger.snapshots.contains_key(id)) {
+        return Ok(());
+    }
+    for Described { id, time } in
+        restic::summary::<Vec<_>>(&restic.run(&["snapshots", "--no-lock", "--json"])?)?
+    {
+        let time =
+            parse_time(&time).with_context(|| format!("the snapshot {id} has an invalid time"))?;
+        ledger.snapshots.entry(id).or_insert(time);
+    }
+    Ok(())
 }

@@ -1,42 +1,38 @@
 //! Copies volumes from their workers into the repository.
 
 use std::io::BufRead;
-use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use agent::storage::jobs::Job;
 use agent::storage::snapshot::{self, Capture, Captured, Request};
 use agent::storage::stream;
-use agent::storage::volume::Inventory;
-use anyhow::{Context as _, Result, ensure};
-use config::ports::VOLUME_EXPORT;
-use daemon::timestamp::rfc3339_seconds;
+use anyhow::{Result, ensure};
+use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use indicatif::HumanBytes;
 
 use super::chain::{self, Base};
-use super::quota::{Limit, check_free_space};
+use super::quota::check_free_space;
 use super::repository::Repository;
+use super::workers::Workers;
 use crate::host::remote::Pipe;
-use crate::host::site::Site;
 use crate::model::catalog::{Entry, Link, Source};
-use crate::model::render::admin;
 
 /// The time that each volume adds to a backup's limit, besides that for its bytes.
 const TIME_PER_VOLUME: Duration = Duration::from_secs(20);
 
-/// One pass over a cluster's volumes.
+/// Reads the volumes for one pass, within its limits of time and size.
 pub(super) struct Reader<'a> {
-    site: &'a Site<'a>,
-    /// Whether this machine is a master, which has no SSH access to workers.
-    is_scheduled: bool,
-    is_stopped: bool,
+    pub workers: &'a dyn Workers,
+    /// Whether the volumes' pods are stopped.
+    pub is_stopped: bool,
     /// Whether a file system that fails its check is stored. It would otherwise push the intact backups out.
     pub accepts_damage: bool,
     /// The directory of a local repository.
     directory: Option<&'a Path>,
     /// The bytes that workers may still send.
-    budget: u64,
+    pub budget: u64,
+    /// What one pass may read.
+    pub quota: u64,
     deadline: Instant,
 }
 
@@ -46,6 +42,8 @@ pub(super) enum Depth {
     Any,
     Anchor,
     Full,
+    /// No snapshot is taken. Writes wait until the volume has been copied, which needs no space on the worker.
+    Paused,
 }
 
 /// Why a capture failed.
@@ -58,40 +56,16 @@ pub(super) enum Fault {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(
-        site: &'a Site<'a>,
-        is_scheduled: bool,
-        is_stopped: bool,
-        directory: Option<&'a Path>,
-    ) -> Self {
+    pub(super) fn new(workers: &'a dyn Workers, quota: u64, directory: Option<&'a Path>) -> Self {
         Self {
-            site,
-            is_scheduled,
-            is_stopped,
+            workers,
+            is_stopped: false,
             accepts_damage: false,
             directory,
-            budget: site.spec.volume_backups.quota,
+            budget: quota,
+            quota,
             deadline: Instant::now() + 2 * Pipe::time_for(0),
         }
-    }
-
-    /// What one pass may read.
-    pub(super) fn limit(&self) -> Limit {
-        Limit::new(self.site.spec.volume_backups.quota, None, 0, None)
-    }
-
-    /// Does not count the increments that a full backup replaces.
-    pub(super) fn refund(&mut self, entries: &[Entry]) {
-        self.budget += entries
-            .iter()
-            .filter_map(|it| it.links.last())
-            .map(|it| it.bytes)
-            .sum::<u64>();
-    }
-
-    pub(super) fn inventory(&self, worker: &str) -> Result<Inventory> {
-        let (host, job) = self.job(worker, None)?;
-        self.site.storage(host, &job)
     }
 
     /// Stores a worker's volumes as of one instant. The entries are not verified yet.
@@ -119,14 +93,18 @@ impl<'a> Reader<'a> {
             Instant::now() < self.deadline,
             "the other volumes took too long: check the workers"
         );
-        let previous = Vec::from_iter(group.iter().map(|it| repository.previous(it).cloned()));
+        let previous = Vec::from_iter(group.iter().map(|it| repository.base(it).cloned()));
         let (mut bases, mut volumes) = (Vec::new(), Vec::new());
         for (source, previous) in group.iter().zip(&previous) {
             let (links, bytes) = previous
                 .as_ref()
                 .map_or((&[][..], 0), |it| (&it.links, it.bytes));
             let base = chain::base(
-                if depth == Depth::Full { &[] } else { links },
+                if matches!(depth, Depth::Full | Depth::Paused) {
+                    &[]
+                } else {
+                    links
+                },
                 bytes,
                 depth == Depth::Anchor,
             );
@@ -139,12 +117,23 @@ impl<'a> Reader<'a> {
         }
         let capture = Capture {
             volumes,
-            owner: Some(repository.identity.repository.clone()),
-            is_stopped: self.is_stopped,
+            owner: (depth != Depth::Paused).then(|| repository.identity.repository.clone()),
+            is_stopped: self.is_stopped || depth == Depth::Paused,
         };
-        let (site, (host, job)) = (self.site, self.job(&group[0].node, Some(capture))?);
-        let taken = rfc3339_seconds(SystemTime::now());
-        site.export(host, &job, |all: Vec<Captured>, input| {
+        let workers = self.workers;
+        let mut entries = Vec::new();
+        workers.capture(&group[0].node, capture, &mut |all, input| {
+            // The data is fixed by now. Rounding up ensures that it has no write from after its time.
+            let earliest = workers.now() + 1;
+            // A claim's restore points are told apart by their times. One far ahead is from a clock that has been set back.
+            let after_previous = previous
+                .iter()
+                .flatten()
+                .map(|entry| entry.taken_seconds() + 1);
+            let seconds = after_previous
+                .filter(|time| *time < earliest + 5)
+                .fold(earliest, u64::max);
+            let taken = rfc3339_seconds(from_unix_seconds(seconds));
             ensure!(
                 all.len() == group.len(),
                 "the worker's response does not match the request"
@@ -155,15 +144,15 @@ impl<'a> Reader<'a> {
                 .find(|it| it.1.is_damaged && !self.accepts_damage);
             *fault = damaged.map(|it| Fault::Damaged(it.0.claim.clone()));
             ensure!(fault.is_none(), "it is damaged");
-            let mut entries = Vec::new();
-            for ((source, base), captured) in group.iter().zip(bases).zip(all) {
+            for ((source, &base), captured) in group.iter().zip(&bases).zip(all) {
                 let mut entry = self.store(source, base, captured, input, repository, fault)?;
                 entry.taken.clone_from(&taken);
                 entry.group = (group.len() > 1).then(|| group[0].location.volume.clone());
                 entries.push(entry);
             }
-            Ok(entries)
-        })
+            Ok(())
+        })?;
+        Ok(entries)
     }
 
     fn store(
@@ -188,30 +177,32 @@ impl<'a> Reader<'a> {
         // An increment may have every block of the image, and the worker cannot tell before.
         let expected = increment.map_or(bytes, |it| it.size);
         let what = format!("backing up {}", source.claim);
-        let (mut progress, mut read) = (self.site.progress(&source.node, &what, expected), 0);
-        let check = |total| {
+        let (mut progress, mut read) = (self.workers.progress(&source.node, &what, expected), 0);
+        let mut check = |total| {
             (read, *fault) = (total, (total > self.budget).then_some(Fault::TooLarge));
             ensure!(fault.is_none(), "it is too large");
             self.directory.map_or(Ok(()), check_free_space)?;
             progress(total)
         };
         repository.is_written = true;
+        let mut digest = String::new();
         let stored = repository
-            .restic
-            .store(&source.claim, snapshot.is_some(), |output| {
-                stream::receive(input, |it| stream::copy(it, output, check))
+            .store
+            .write(&source.claim, snapshot.is_some(), &mut |output| {
+                digest = stream::receive(&mut *input, |it| stream::copy(it, output, &mut check))?.1;
+                Ok(())
             });
         self.budget = self.budget.saturating_sub(read);
         self.deadline += Pipe::time_for(read) - Pipe::time_for(0);
         // What restic has written of a failed copy counts until it is pruned.
-        repository.stored += stored.as_ref().map_or(read, |it| it.1.data_added_packed);
-        let ((_, digest), stored) = stored?;
+        repository.stored += stored.as_ref().map_or(read, |it| it.data_added_packed);
+        let stored = stored?;
         let amounts = format!(
             "{} read, {} added",
             HumanBytes(read),
             HumanBytes(stored.data_added_packed)
         );
-        self.site.say(
+        self.workers.say(
             &source.node,
             &format!("backed up {}: {amounts}", source.claim),
         );
@@ -223,6 +214,7 @@ impl<'a> Reader<'a> {
             digest,
             links: Vec::new(),
             group: None,
+            generation: repository.generation(),
         };
         if let Some(snapshot) = snapshot {
             if !snapshot.is_incremental {
@@ -243,32 +235,5 @@ impl<'a> Reader<'a> {
             });
         }
         Ok(entry)
-    }
-
-    /// The host and the job for a worker's capture, or else for its inventory.
-    fn job(&self, worker: &str, capture: Option<Capture>) -> Result<(&'a str, Job)> {
-        let mut hosts = self.site.spec.hosts();
-        let (_, host) = hosts
-            .find(|(role, it)| role.is_worker() && it.name == worker)
-            .with_context(|| format!("its worker {worker} is not in the cluster"))?;
-        Ok(
-            match self.site.masters().next().filter(|_| self.is_scheduled) {
-                Some(master) => {
-                    let (worker, identity) = (
-                        SocketAddr::new(host.address, VOLUME_EXPORT),
-                        admin::STEM.to_owned(),
-                    );
-                    (
-                        master,
-                        Job::Fetch {
-                            capture,
-                            worker,
-                            identity,
-                        },
-                    )
-                }
-                None => (&host.name, capture.map_or(Job::List, Job::Capture)),
-            },
-        )
     }
 }

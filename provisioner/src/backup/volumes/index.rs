@@ -1,63 +1,35 @@
 //! Which backups need which snapshots. Backup files are encrypted to keys that this machine may lack, so each has a plain record.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use agent::sha256;
 use anyhow::{Context as _, Result};
-use serde::{Deserialize, Serialize};
+use daemon::timestamp::{from_unix_seconds, rfc3339};
+use deletion::{Asset, Deletion, Expiry, Reason};
 
-use super::chain::ANCHOR_EVERY;
-use crate::backup::destination::{self, KEPT};
-use crate::model::catalog::Catalog;
+use super::retention::{self, Label, MinimumCounts, Record, Retention};
+use crate::backup::destination;
+use crate::model::catalog::{Catalog, parse_time};
 
 /// Exists during a backup. An interrupted one leaves data that belongs to no snapshot.
 const UNFINISHED: &str = "unfinished";
 
 /// Exists from a failed read until the next check of all data.
 pub(super) const SUSPECT: &str = "suspect";
-/// Exists from a repair that no backup has made until the next one reports it.
-const REPAIRED: &str = "repaired";
-/// Has the size of a local repository's data files after the last backup.
-const PACK_BYTES: &str = "pack-bytes";
-/// With a restore point every 15 minutes, these cover a day and a week.
-const POINTS_KEPT: usize = 96;
-const ANCHORS_KEPT: usize = 28;
-
-/// How long the data of a backup's volumes is kept.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Retention {
-    /// Until the operator deletes its record.
-    Manual,
-    /// While this file is beside the directory.
-    WithFile(PathBuf),
-    /// While it is among the newest seven.
-    Newest,
-    /// A restore point: while it is among the newest 96.
-    Point,
-    /// A restore point that outlasts its neighbours: while it is among the newest 28 of these.
-    Anchor,
-}
-
-/// One backup or restore point.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Record {
-    pub retention: Retention,
-    #[serde(flatten)]
-    pub catalog: Catalog,
-    /// The repository's size with this backup. Records of 0.2.0 have none.
-    pub stored_bytes: Option<u64>,
-    #[serde(skip)]
-    file: PathBuf,
-}
 
 /// The records of one directory, locked.
 pub(super) struct Index {
+    /// The directory of the volumes' data.
+    pub directory: PathBuf,
+    /// Its subdirectory with the records.
     path: PathBuf,
+    /// The names of the files that should be records, but are not JSON.
+    pub damaged_records: Vec<String>,
+    pub counts: MinimumCounts,
     /// Newest first.
     pub records: Vec<Record>,
     pub was_interrupted: bool,
@@ -82,15 +54,18 @@ impl Index {
                 .ok()
                 .context("another backup is running: try again when it is done")?,
         }
-        for file in record_files(directory)? {
-            if is_damaged(&fs::read(&file)?) {
-                File::create(path.join(REPAIRED))?;
-                fs::rename(&file, file.with_extension("damaged"))?;
-            }
+        let records: Vec<Record> = records(directory)?.collect::<Result<_>>()?;
+        let mut damaged = BTreeSet::from_iter(record_files(directory)?);
+        for record in &records {
+            damaged.remove(&record.file);
         }
+        let names = damaged.iter().filter_map(|file| file.file_name());
         let was_interrupted = fs::exists(path.join(UNFINISHED))?;
         Ok(Self {
-            records: records(directory)?.collect::<Result<_>>()?,
+            records,
+            directory: directory.to_owned(),
+            damaged_records: names.map(|name| name.display().to_string()).collect(),
+            counts: MinimumCounts::default(),
             path,
             was_interrupted,
             pending: None,
@@ -98,89 +73,45 @@ impl Index {
         })
     }
 
-    /// Deletes the records that have expired. It counts and reads no clock, so nothing expires while backups fail.
-    pub(super) fn expire(&mut self) -> Result<()> {
-        let (mut backups, mut points, mut anchors, mut index) = (0, 0, 0, 0);
-        while let Some(record) = self.records.get(index) {
-            let is_retained = match &record.retention {
-                Retention::Manual => true,
-                Retention::WithFile(name) => fs::exists(
-                    self.path
-                        .parent()
-                        .unwrap_or(&self.path)
-                        .with_file_name(name),
-                )?,
-                Retention::Newest => backups < KEPT,
-                Retention::Point => points < POINTS_KEPT,
-                Retention::Anchor => anchors < ANCHORS_KEPT,
-            };
-            // No point follows the last volume, and the backups alone then push its points out.
-            let is_abandoned =
-                record.is_point() && points == 0 && backups >= KEPT && !self.has_volumes();
-            if !is_retained || is_abandoned {
-                self.remove(index)?;
-                continue;
-            }
-            backups += usize::from(!record.is_point());
-            points += usize::from(record.is_point());
-            anchors += usize::from(record.retention == Retention::Anchor);
-            index += 1;
+    /// Deletes the records that have expired.
+    pub(super) fn expire(&mut self, now: u64) -> Result<()> {
+        let may_exist =
+            |name: &Path| fs::exists(self.directory.with_file_name(name)).unwrap_or(true);
+        for position in retention::expired(&self.records, self.counts, now, may_exist)
+            .into_iter()
+            .rev()
+        {
+            self.remove(position, Reason::Expired(Expiry::Retention))?;
         }
         Ok(())
     }
 
-    fn has_volumes(&self) -> bool {
-        self.records
-            .first()
-            .is_some_and(|it| !it.catalog.volumes.is_empty())
-    }
-
     /// The retention of the next restore point.
     pub(super) fn next_point(&self) -> Retention {
-        let points = self.records.iter().filter(|it| it.is_point());
-        match points
-            .take_while(|it| it.retention == Retention::Point)
-            .count()
-            + 1
-            < ANCHOR_EVERY
-        {
-            true => Retention::Point,
-            false => Retention::Anchor,
-        }
+        retention::of_next_point(&self.records, self.counts)
     }
 
-    pub(super) fn remove(&mut self, index: usize) -> Result<Record> {
-        fs::remove_file(&self.records[index].file)?;
-        Ok(self.records.remove(index))
-    }
-
-    /// Counts the checks of the repository's data, and returns the number of this one.
-    pub(super) fn count_check(&self) -> Result<u64> {
-        let file = self.path.join("checks");
-        let count = fs::read_to_string(&file)
-            .ok()
-            .and_then(|it| it.parse::<u32>().ok());
-        let count = u64::from(count.unwrap_or_default());
-        fs::write(file, (count + 1).to_string())?;
-        Ok(count)
+    pub(super) fn remove(&mut self, position: usize, reason: Reason) -> Result<Record> {
+        let record = &self.records[position];
+        let asset = match (&record.label, &record.retention) {
+            (Some(Label::Undo), _) => Asset::UndoPoint,
+            (_, Retention::Manual) => Asset::NamedPoint,
+            _ => Asset::RestorePoint,
+        };
+        Deletion::decide(asset, record.file.display(), reason)?.remove_file(&record.file)?;
+        // After a power cut, the record must not return without its snapshots.
+        File::open(&self.path)?.sync_all()?;
+        Ok(self.records.remove(position))
     }
 
     /// The name of the repository with this password. It is unique to these records, which decide what is deleted from it.
     pub(super) fn repository(&self, password: &str, is_remote: bool) -> Result<String> {
         let file = self.path.join("id");
-        let mut id = match fs::read_to_string(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let id = super::random()?;
-                destination::file(&file, |it| Ok(it.write_all(id.as_bytes())?))?;
-                id
-            }
-            id => id?,
-        };
-        // A copy of the directory must not prune the original's bucket.
-        if is_remote {
-            id += &fs::metadata(&file)?.ino().to_string();
+        if !fs::exists(&file)? {
+            let id = super::random()?;
+            destination::file(&file, |it| Ok(it.write_all(id.as_bytes())?))?;
         }
-        Ok(repository_name(&id, password))
+        repository_name(&self.directory, password, is_remote)
     }
 
     /// Records whether the repository may have data that no record needs.
@@ -195,25 +126,6 @@ impl Index {
 
     pub(super) fn is_suspect(&self) -> bool {
         self.path.join(SUSPECT).exists()
-    }
-
-    pub(super) fn set_repaired(&self, is_unreported: bool) -> Result<()> {
-        self.set(REPAIRED, is_unreported)
-    }
-
-    pub(super) fn has_unreported_repair(&self) -> bool {
-        self.path.join(REPAIRED).exists()
-    }
-
-    pub(super) fn pack_bytes(&self) -> Option<u64> {
-        fs::read_to_string(self.path.join(PACK_BYTES))
-            .ok()?
-            .parse()
-            .ok()
-    }
-
-    pub(super) fn set_pack_bytes(&self, bytes: u64) -> Result<()> {
-        Ok(fs::write(self.path.join(PACK_BYTES), bytes.to_string())?)
     }
 
     fn set(&self, marker: &str, exists: bool) -> Result<()> {
@@ -231,18 +143,18 @@ impl Index {
         &mut self,
         catalog: Catalog,
         retention: Retention,
+        label: Option<Label>,
         stored_bytes: u64,
+        now: u64,
     ) -> Result<()> {
-        let last = self
-            .records
-            .first()
-            .and_then(|it| it.file.file_stem()?.to_str());
-        let name = next_name(
-            last.unwrap_or_default(),
-            daemon::timestamp::rfc3339(SystemTime::now()),
-        );
+        // A damaged record's file must not be overwritten either.
+        let files = record_files(&self.directory)?;
+        let last = files.last().and_then(|file| file.file_stem()?.to_str());
+        let name = next_name(last.unwrap_or_default(), rfc3339(from_unix_seconds(now)));
         let record = Record {
             retention,
+            label,
+            created: now,
             catalog,
             stored_bytes: Some(stored_bytes),
             file: self.path.join(format!("{name}.json")),
@@ -262,10 +174,6 @@ impl Index {
 }
 
 impl Record {
-    pub(super) fn is_point(&self) -> bool {
-        matches!(self.retention, Retention::Point | Retention::Anchor)
-    }
-
     pub(super) fn save(&self) -> Result<()> {
         destination::file(&self.file, |it| {
             Ok(it.write_all(&serde_json::to_vec_pretty(self)?)?)
@@ -288,7 +196,15 @@ pub(super) fn records(directory: &Path) -> Result<impl Iterator<Item = Result<Re
                 file.display()
             )
         });
-        Some(record.map(|it| Record { file, ..it }))
+        Some(record.map(|mut record| {
+            if record.created == 0 {
+                let name = file
+                    .file_stem()
+                    .and_then(|name| name.to_str()?.split('_').next());
+                record.created = name.and_then(parse_time).unwrap_or_default();
+            }
+            Record { file, ..record }
+        }))
     };
     Ok(record_files(directory)?.into_iter().rev().filter_map(read))
 }
@@ -308,14 +224,18 @@ fn is_damaged(record: &[u8]) -> bool {
     serde_json::from_slice::<serde::de::IgnoredAny>(record).is_err()
 }
 
-/// The name of a directory's local repository with this password, if the directory has been used.
-pub(super) fn local_repository(directory: &Path, password: &str) -> Option<String> {
-    let id = fs::read_to_string(directory.join("backups/id")).ok()?;
-    Some(repository_name(&id, password))
-}
-
-fn repository_name(id: &str, password: &str) -> String {
-    format!("restic-{}", &sha256::of(format!("{id}{password}"))[..12])
+/// The name of a directory's repository with this password. It fails if the directory has never been used.
+pub(super) fn repository_name(directory: &Path, password: &str, is_remote: bool) -> Result<String> {
+    let file = directory.join("backups/id");
+    let mut id = fs::read_to_string(&file)?;
+    // A copy of the directory must not prune the original's bucket.
+    if is_remote {
+        id += &fs::metadata(&file)?.ino().to_string();
+    }
+    Ok(format!(
+        "restic-{}",
+        &sha256::of(format!("{id}{password}"))[..12]
+    ))
 }
 
 /// A name that sorts after the last one, even if the clock was set back.
@@ -329,7 +249,14 @@ fn next_name(last: &str, now: String) -> String {
 
 impl Drop for Index {
     fn drop(&mut self) {
-        let _ = self.pending.take().map(fs::remove_file);
+        if let Some(file) = self.pending.take() {
+            let deletion = Deletion::decide(
+                Asset::RestorePoint,
+                file.display(),
+                Reason::Expired(Expiry::Unreferenced),
+            );
+            let _ = deletion.and_then(|it| it.remove_file(&file));
+        }
     }
 }
 
@@ -350,13 +277,15 @@ mod tests {
             .add(
                 Catalog::default(),
                 Retention::WithFile("a.backup".into()),
+                None,
                 0,
+                1,
             )
             .unwrap();
         index.commit();
         // This one's backup was never delivered.
         open(&directory)
-            .add(Catalog::default(), Retention::Newest, 0)
+            .add(Catalog::default(), Retention::Newest, None, 0, 1)
             .unwrap();
         let index = open(&directory);
         assert_eq!((index.records.len(), index.was_interrupted), (1, false));
@@ -366,44 +295,6 @@ mod tests {
         fs::remove_file(file).unwrap();
         let index = open(&directory);
         assert_eq!((index.records.len(), index.was_interrupted), (0, true));
-    }
-
-    #[test]
-    fn restore_points_cover_a_day_and_their_anchors_a_week() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut index = open(directory.path());
-        let total = 8 * 96;
-        for number in 1..=total {
-            index
-                .add(Catalog::default(), index.next_point(), number)
-                .unwrap();
-            index.expire().unwrap();
-        }
-        drop(index);
-        let ages = open(directory.path())
-            .records
-            .iter()
-            .map(|it| total - it.stored_bytes.unwrap())
-            .collect::<Vec<_>>();
-        assert_eq!(
-            ages,
-            Vec::from_iter((0..96).chain((96..7 * 96).step_by(24)))
-        );
-    }
-
-    #[test]
-    fn the_points_of_the_last_volume_expire_with_the_backups() {
-        let directory = tempfile::tempdir().unwrap();
-        open(directory.path())
-            .add(Catalog::default(), Retention::Anchor, 0)
-            .unwrap();
-        for _ in 0..KEPT {
-            let mut index = open(directory.path());
-            assert!(index.records.iter().any(Record::is_point));
-            index.add(Catalog::default(), Retention::Newest, 0).unwrap();
-            index.commit();
-        }
-        assert!(!open(directory.path()).records.iter().any(Record::is_point));
     }
 
     #[test]
@@ -422,7 +313,7 @@ mod tests {
 
     fn open(directory: &Path) -> Index {
         let mut index = Index::open(directory, false).unwrap();
-        index.expire().unwrap();
+        index.expire(1).unwrap();
         index
     }
 
@@ -447,16 +338,16 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_is_set_aside_and_reported_but_a_newer_one_is_not() {
+    fn a_damaged_record_is_left_alone_and_reported_but_a_newer_one_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         open(directory.path())
-            .add(Catalog::default(), Retention::Point, 0)
+            .add(Catalog::default(), Retention::Point, None, 0, 1)
             .unwrap();
         let file = directory.path().join("backups/0.json");
         fs::write(&file, "").unwrap();
         assert_eq!(records(directory.path()).unwrap().count(), 1);
         let index = open(directory.path());
-        assert!(index.records.len() == 1 && index.has_unreported_repair());
+        assert!(index.records.len() == 1 && index.damaged_records == ["0.json"] && file.exists());
         drop(index);
         fs::write(&file, r#"{"retention": "other"}"#).unwrap();
         assert!(Index::open(directory.path(), false).is_err());

@@ -1,28 +1,36 @@
 //! A repository with its records: what it keeps, whether it is intact, and whether it fits its quota.
+//!
+//! The records say what must exist, and no response of the store ever changes them. Snapshots are deleted only from the current
+//! generation, only if no record needs them, and only while the store lists all that the records do need.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
 
-use anyhow::{Result, ensure};
-use daemon::timestamp::rfc3339_seconds;
+use anyhow::{Context as _, Result};
+use deletion::{Asset, Deletion, Expiry, Reason};
 
-use super::index::{Index, Record, Retention};
-use crate::backup::restic::Restic;
+use super::condition::Condition;
+use super::index::Index;
+use super::retention::{DAY_SECONDS, Record, Retention};
+use crate::backup::store::{self, DataPart, Diagnosis, SnapshotStore};
 use crate::model::catalog::{Catalog, Entry, Source};
 
-/// A backup reads this much of the older data again, or a fourteenth of it if that is more.
-const CHECKED_BYTES: u64 = 1 << 30;
-const MAX_CHECK_PARTS: u64 = 14;
-/// How long the data that a restore has replaced outlasts the quota.
-const UNDO_WITHIN: Duration = Duration::from_hours(24);
+/// One part of the data is read in each interval: all of a local repository in a day, and of a bucket, which bills for it, in a week.
+const CHECK_INTERVAL_SECONDS: u64 = DAY_SECONDS / 4;
+const LOCAL_PARTS: u64 = 4;
+const BUCKET_PARTS: u64 = 28;
+/// A repository of up to this size is also read completely for each backup file.
+const SMALL_BYTES: u64 = 1 << 30;
+/// A survey reads this many snapshots, those of the newest restore points first.
+const MAX_SURVEYED: usize = 300;
 
 pub(super) struct Repository {
-    pub restic: Restic,
+    /// The current generation.
+    pub store: Box<dyn SnapshotStore>,
     pub index: Index,
     /// Its name and its bucket, without volumes.
     pub identity: Catalog,
-    /// Its size in bytes.
+    /// The size of the current generation in bytes.
     pub stored: u64,
     /// Whether it may have data that no record needs.
     pub has_leftovers: bool,
@@ -30,69 +38,109 @@ pub(super) struct Repository {
     pub is_written: bool,
     /// The backup files whose volumes have made room for newer ones.
     pub expired_files: Vec<PathBuf>,
-    /// Whether it was damaged, so that older backups may be lost.
-    pub was_repaired: bool,
+    /// Backups that have no record yet, but on which the next ones build.
+    pub unrecorded: Vec<Entry>,
+    /// What the operator should know.
+    pub warnings: Vec<String>,
+    condition: Condition,
+    /// The snapshots that were read and verified since it was opened.
+    verified: BTreeSet<String>,
     /// Whether records may be deleted.
     expires: bool,
+    /// When it was opened, in seconds since 1970.
+    pub now: u64,
 }
 
-/// How much of a repository is checked before a backup.
+/// What is checked before a backup, besides the data that is due.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
     /// Nothing, unless the last backup was interrupted. Each restic command takes half a second to derive its key.
     None,
     Structure,
-    /// The structure, and the next part of the data.
+    /// The structure, and all data of a small repository.
     SomeData,
     AllData,
 }
 
 impl Repository {
     pub(super) fn open(
-        restic: Restic,
+        store: &dyn SnapshotStore,
         index: Index,
         identity: Catalog,
         check: Check,
         expires: bool,
+        now: u64,
     ) -> Result<Self> {
+        let mut condition = Condition::read(&index.directory, &identity.repository);
+        let records = index
+            .records
+            .iter()
+            .filter(|record| is_of(&identity, record));
+        let known = records.clone().find_map(|record| record.stored_bytes);
+        let in_use = BTreeSet::from_iter(
+            records
+                .flat_map(|record| &record.catalog.volumes)
+                .map(|entry| entry.generation),
+        );
+        condition.generation = in_use.iter().copied().fold(condition.generation, u32::max);
+        for earlier in in_use.range(..condition.generation) {
+            condition.retired.entry(*earlier).or_default();
+        }
         let mut repository = Self {
-            restic,
+            store: store.generation(condition.generation),
             has_leftovers: index.was_interrupted,
             index,
             identity,
-            stored: 0,
-            was_repaired: false,
+            stored: known.unwrap_or_default(),
             is_written: false,
             expired_files: Vec::new(),
+            unrecorded: Vec::new(),
+            warnings: Vec::new(),
+            condition,
+            verified: BTreeSet::new(),
             expires,
+            now,
         };
-        let known = repository.records().next().and_then(|it| it.stored_bytes);
-        repository.stored = known.unwrap_or_default();
         if expires {
-            repository.index.expire()?;
+            repository.index.expire(now)?;
         }
         repository.index.set_unfinished(true)?;
-        let has_lost_files = repository.identity.s3.is_none()
-            && repository.restic.pack_bytes() < repository.index.pack_bytes();
-        let check = if repository.index.is_suspect() || has_lost_files && known.is_some() {
-            Check::AllData
-        } else {
-            check
-        };
-        if check != Check::None || repository.has_leftovers || known.is_none() {
-            repository.was_repaired = repository.maintain(check)?;
-            repository.index.set_suspect(false)?;
+        repository.protect_damaged_records()?;
+        let parts = repository.parts_to_read(check);
+        let is_new = known.is_none() || repository.needed().is_empty();
+        if check != Check::None || !parts.is_empty() || repository.has_leftovers || is_new {
+            repository.examine(&parts)?;
+            repository.prune()?;
+            repository.maintain_retired();
         }
-        repository.was_repaired |= repository.index.has_unreported_repair();
-        repository.index.set_repaired(false)?;
         Ok(repository)
     }
 
     /// Notes its state for the next backup.
-    pub(super) fn close(&self) -> Result<()> {
-        self.index
-            .set_pack_bytes(self.restic.pack_bytes().unwrap_or_default())?;
+    pub(super) fn close(&mut self) -> Result<()> {
+        self.condition.pack_bytes = self.store.pack_bytes();
+        self.save_condition()?;
         self.index.set_unfinished(self.has_leftovers)
+    }
+
+    /// Finds the restore points that damage has affected, now that the volumes have new ones. Returns whether a generation was
+    /// replaced since the last call.
+    pub(super) fn report_damage(&mut self) -> bool {
+        if self.condition.needs_survey {
+            self.survey();
+        }
+        let Some(cause) = self.condition.unreported_damage.take() else {
+            return false;
+        };
+        self.warnings.push(format!(
+            "the volumes' repository is damaged ({cause}), so backups now go to {}, and the old one stays until its restore points expire: check its storage",
+            self.store.location()
+        ));
+        true
+    }
+
+    pub(super) fn generation(&self) -> u32 {
+        self.condition.generation
     }
 
     /// Its records, newest first.
@@ -100,115 +148,243 @@ impl Repository {
         self.index
             .records
             .iter()
-            .filter(|it| is_of(&self.identity, it))
+            .filter(|record| is_of(&self.identity, record))
     }
 
-    /// A volume's newest backup.
+    /// A volume's newest backup, other than an undo point.
     pub(super) fn previous(&self, source: &Source) -> Option<&Entry> {
-        self.records().find_map(|it| it.catalog.entry(source))
+        self.records()
+            .filter(|record| record.is_complete())
+            .find_map(|record| record.catalog.entry(source))
     }
 
-    /// Creates or repairs it, forgets what it has lost, and deletes what no record needs. Returns whether it was damaged.
-    fn maintain(&mut self, check: Check) -> Result<bool> {
-        let Some(mut found) = self.restic.snapshots()? else {
-            self.restic.init()?;
-            return self.keep_only(&BTreeSet::new()).map(|()| false);
-        };
-        let parts = self
-            .stored
-            .div_ceil(CHECKED_BYTES)
-            .clamp(1, MAX_CHECK_PARTS);
-        let subset = match check {
-            Check::None | Check::Structure => None,
-            Check::SomeData => Some((self.index.count_check()? % parts + 1, parts)),
-            Check::AllData => Some((1, 1)),
-        };
-        let mut damage = self.restic.find_damage(subset)?;
-        let was_damaged = damage.is_some();
-        if was_damaged && subset != Some((1, 1)) {
-            // One damaged file makes others likely.
-            damage = self.restic.find_damage(Some((1, 1)))?;
-        }
-        if let Some(packs) = damage {
-            let repaired = self
-                .restic
-                .repair(&packs)
-                .and_then(|()| self.restic.find_damage(Some((1, 1))));
-            let cause = repaired
-                .as_ref()
-                .err()
-                .map(|it| format!(" ({it:#})"))
-                .unwrap_or_default();
-            ensure!(
-                repaired.is_ok_and(|it| it.is_none()),
-                "the repository is damaged{cause}: repair it with restic, or move its directory away to start a new one"
-            );
-            found = self.restic.snapshots()?.unwrap_or_default();
-        }
-        self.keep_only(&found).map(|()| was_damaged)
+    /// The backup on which a volume's next one can build.
+    pub(super) fn base(&self, source: &Source) -> Option<&Entry> {
+        let unrecorded = self
+            .unrecorded
+            .iter()
+            .find(|entry| entry.source.location == source.location);
+        unrecorded
+            .or_else(|| {
+                self.records()
+                    .find_map(|record| record.catalog.entry(source))
+            })
+            .filter(|entry| entry.generation == self.generation())
     }
 
-    /// Makes the records and the snapshots agree.
-    fn keep_only(&mut self, found: &BTreeSet<String>) -> Result<()> {
-        for record in self
-            .index
-            .records
-            .iter_mut()
-            .filter(|it| is_of(&self.identity, it))
-        {
-            if record.catalog.remove_lost(|it| found.contains(it)) {
-                record.save()?;
+    /// Reads a snapshot back, unless that was just done.
+    pub(super) fn verify_part(&mut self, entry: &Entry, part: (&str, &str)) -> Result<()> {
+        if !self.verified.contains(part.0) {
+            self.store.verify_part(entry, part)?;
+            self.verified.insert(part.0.to_owned());
+        }
+        Ok(())
+    }
+
+    fn parts_to_read(&mut self, check: Check) -> Vec<DataPart> {
+        let count = if self.identity.s3.is_some() {
+            BUCKET_PARTS
+        } else {
+            LOCAL_PARTS
+        };
+        let due = self
+            .condition
+            .schedule
+            .advance(self.now, CHECK_INTERVAL_SECONDS, count);
+        let reads_all = check == Check::AllData
+            || (check == Check::SomeData && self.stored <= SMALL_BYTES)
+            || self.index.is_suspect()
+            || self.store.pack_bytes() < self.condition.pack_bytes;
+        if reads_all { vec![DataPart::ALL] } else { due }
+    }
+
+    /// Checks the current generation, and starts the next one if it is damaged. After an error, the next backup checks again.
+    pub(super) fn examine(&mut self, parts: &[DataPart]) -> Result<()> {
+        self.condition.needs_survey |= self.index.is_suspect();
+        let needed = self.needed();
+        if let Err(error) = self.store.inspect(&needed, parts) {
+            let diagnosis =
+                store::diagnose(&*self.store, self.generation(), &needed).map_err(|_| error);
+            let diagnosis = diagnosis
+                .context("cannot read the volumes' repository, and the next backup tries again")?;
+            if let Diagnosis::Damaged { successor, cause } = diagnosis {
+                self.start_generation(successor, format!("{cause:#}"))?;
             }
         }
-        let needed = BTreeSet::from_iter(self.records().flat_map(|it| it.catalog.snapshots()));
-        let obsolete = BTreeSet::from_iter(
-            found
-                .iter()
-                .filter(|it| !needed.contains(it.as_str()))
-                .cloned(),
-        );
-        if self.has_leftovers || !obsolete.is_empty() {
-            self.restic.prune(&obsolete)?;
+        self.save_condition()?;
+        self.index.set_suspect(false)
+    }
+
+    /// Nobody knows which snapshots a damaged record needs, so none of its generation may be deleted.
+    fn protect_damaged_records(&mut self) -> Result<()> {
+        let damaged = self.index.damaged_records.clone();
+        let current = self.generation();
+        let known = &mut self.condition.damaged_records;
+        known.retain(|name, _| damaged.contains(name));
+        let Some(new) = damaged.iter().find(|name| !known.contains_key(*name)) else {
+            return Ok(());
+        };
+        for name in &damaged {
+            known.entry(name.clone()).or_insert(current);
         }
-        self.stored = self.restic.size(&needed)?;
-        self.has_leftovers = false;
-        Ok(())
+        let successor = store::create_successor(&*self.store, current)?;
+        self.start_generation(successor, format!("the record {new} is not JSON"))
+    }
+
+    fn start_generation(&mut self, successor: u32, cause: String) -> Result<()> {
+        let condition = &mut self.condition;
+        store::check_replacement_rate(&condition.retired, self.now)
+            .with_context(|| cause.clone())?;
+        condition.retired.insert(condition.generation, self.now);
+        condition.generation = successor;
+        condition.needs_survey = true;
+        condition.unreported_damage = Some(cause);
+        condition.pack_bytes = None;
+        self.store = self.store.generation(successor);
+        self.stored = 0;
+        self.save_condition()
+    }
+
+    fn save_condition(&self) -> Result<()> {
+        self.condition
+            .save(&self.index.directory, &self.identity.repository)
+    }
+
+    /// The backups in earlier generations, newest first.
+    fn retired_entries(&self) -> impl Iterator<Item = &Entry> {
+        let entries = self.records().flat_map(|record| &record.catalog.volumes);
+        entries.filter(|entry| entry.generation != self.generation())
+    }
+
+    /// Reads the restore points of earlier generations, so that no restore chooses an unreadable one by default.
+    fn survey(&mut self) {
+        let mut read = BTreeSet::new();
+        let mut unreadable = BTreeSet::new();
+        for entry in self.retired_entries() {
+            for part in entry.parts() {
+                if read.len() < MAX_SURVEYED
+                    && read.insert(part.0)
+                    && self.store.verify_part(entry, part).is_err()
+                {
+                    // During an outage, or after a cancellation, a failed read says nothing about the snapshot.
+                    if !matches!(self.store.snapshots(), Ok(Some(_))) {
+                        return;
+                    }
+                    unreadable.insert(part.0.to_owned());
+                }
+                if unreadable.contains(part.0) {
+                    break;
+                }
+            }
+        }
+        self.condition.unreadable = unreadable;
+        self.condition.needs_survey = false;
+    }
+
+    /// Tries the unreadable snapshots again, and deletes the generations whose records have all expired.
+    fn maintain_retired(&mut self) {
+        let mut untried = self.condition.unreadable.clone();
+        let has_recovered = self.retired_entries().any(|entry| {
+            let mut parts = entry.parts().into_iter();
+            parts.any(|part| untried.remove(part.0) && self.store.verify_part(entry, part).is_ok())
+        });
+        self.condition.needs_survey |= has_recovered;
+        for number in self.condition.retired.clone().into_keys() {
+            if !self.expires
+                || self
+                    .retired_entries()
+                    .any(|entry| entry.generation == number)
+            {
+                continue;
+            }
+            let store = self.store.generation(number);
+            let location = store.location();
+            if let Some((record, _)) = self
+                .condition
+                .damaged_records
+                .iter()
+                .find(|(_, last)| number <= **last)
+            {
+                self.warnings.push(format!(
+                    "{location} is kept for the damaged record {record}: repair or delete that file"
+                ));
+                continue;
+            }
+            let destroy = || {
+                store.destroy(&Deletion::decide(
+                    Asset::Repository,
+                    &location,
+                    Reason::Expired(Expiry::Unreferenced),
+                )?)
+            };
+            match destroy() {
+                Ok(()) => drop(self.condition.retired.remove(&number)),
+                Err(error) => self.warnings.push(format!("cannot delete {location}, whose backups have expired ({error:#}): delete it by hand")),
+            }
+        }
+    }
+
+    /// The snapshots of the current generation that these backups need.
+    fn snapshots_of<'a>(&self, entries: impl Iterator<Item = &'a Entry>) -> BTreeSet<&'a str> {
+        let current = entries.filter(|entry| entry.generation == self.generation());
+        current.flat_map(Entry::snapshots).collect()
+    }
+
+    fn needed(&self) -> BTreeSet<&str> {
+        self.snapshots_of(self.records().flat_map(|record| &record.catalog.volumes))
+    }
+
+    /// The bytes that these backups take together with the matching records.
+    pub(super) fn size_with(
+        &self,
+        entries: &[Entry],
+        is_counted: impl Fn(&Record) -> bool,
+    ) -> Result<u64> {
+        let counted = self.records().filter(|record| is_counted(record));
+        let recorded = counted.flat_map(|record| &record.catalog.volumes);
+        self.store.size(&self.snapshots_of(recorded.chain(entries)))
     }
 
     /// Whether these entries fit once all records that may expire have done so.
     pub(super) fn can_hold(&self, entries: &[Entry], limit: u64) -> Result<bool> {
-        let fixed = self
-            .records()
-            .filter(|it| !self.may_expire(it))
-            .flat_map(|it| it.catalog.snapshots());
-        let needed = entries
-            .iter()
-            .flat_map(Entry::parts)
-            .map(|it| it.0)
-            .chain(fixed);
-        Ok(self.restic.size(&needed.collect())? <= limit)
+        let is_fixed = |record: &Record| !self.is_recent_undo(record) && !self.may_expire(record);
+        Ok(self.size_with(entries, is_fixed)? <= limit)
     }
 
-    /// Deletes the oldest records until a tenth of the limit is free, or only the newest and the [`undo_point`] are left.
+    /// Such records have an allowance of their own, so they neither make room nor push out others.
+    pub(super) fn is_recent_undo(&self, record: &Record) -> bool {
+        record.is_undo() && record.is_of_last_day(self.now)
+    }
+
+    /// If the records exceed the limit, deletes the oldest until a tenth of it is free. The newest stays.
     pub(super) fn make_room(&mut self, limit: u64) -> Result<()> {
         let records = &self.index.records;
-        let catalogs = Vec::from_iter(records.iter().map(|it| &it.catalog));
-        let undo = undo_point(&catalogs, &rfc3339_seconds(SystemTime::now() - UNDO_WITHIN));
-        let is_candidate = |index: &usize| {
-            is_of(&self.identity, &records[*index])
-                && self.may_expire(&records[*index])
-                && Some(*index) != undo
+        let is_candidate = |position: &usize| {
+            let record = &records[*position];
+            let takes_room = record
+                .catalog
+                .volumes
+                .iter()
+                .any(|entry| entry.generation == self.generation());
+            is_of(&self.identity, record)
+                && takes_room
+                && self.may_expire(record)
+                && !self.is_recent_undo(record)
         };
         let oldest_first = Vec::from_iter((1..records.len()).rev().filter(is_candidate));
         let size_without = |expired: &[usize]| {
-            let kept = records
-                .iter()
-                .enumerate()
-                .filter(|it| !expired.contains(&it.0) && is_of(&self.identity, it.1));
-            self.restic
-                .size(&kept.flat_map(|it| it.1.catalog.snapshots()).collect())
+            let files =
+                BTreeSet::from_iter(expired.iter().map(|position| &records[*position].file));
+            self.size_with(&[], |record| {
+                !files.contains(&record.file) && !self.is_recent_undo(record)
+            })
         };
-        let (mut low, mut high) = (0, oldest_first.len());
+        let mut low = 0;
+        let mut high = if size_without(&[])? > limit {
+            oldest_first.len()
+        } else {
+            0
+        };
         while low < high {
             let middle = low.midpoint(high);
             match size_without(&oldest_first[..middle])? <= limit / 10 * 9 {
@@ -216,8 +392,17 @@ impl Repository {
                 false => low = middle + 1,
             }
         }
-        for index in &oldest_first[..low] {
-            if let Retention::WithFile(file) = self.index.remove(*index)?.retention {
+        for position in &oldest_first[..low] {
+            let expiry = if self.index.records[*position].is_undo() {
+                Expiry::Retention
+            } else {
+                Expiry::Quota
+            };
+            if let Retention::WithFile(file) = self
+                .index
+                .remove(*position, Reason::Expired(expiry))?
+                .retention
+            {
                 self.expired_files.push(file);
             }
         }
@@ -226,16 +411,28 @@ impl Repository {
 
     /// Deletes what no record needs.
     pub(super) fn prune(&mut self) -> Result<()> {
-        self.keep_only(&self.restic.snapshots()?.unwrap_or_default())?;
-        let newest = self
+        let needed = self.needed();
+        let mut obsolete = self.store.list_with(needed.iter().copied())?;
+        obsolete.retain(|id| !needed.contains(id.as_str()));
+        if self.has_leftovers || !obsolete.is_empty() {
+            self.store
+                .delete_snapshots(&obsolete, needed.len(), Expiry::Unreferenced)?;
+        }
+        self.stored = self.store.size(&needed)?;
+        self.has_leftovers = false;
+        self.condition.pack_bytes = self.store.pack_bytes();
+        match self
             .index
             .records
             .iter_mut()
-            .find(|it| is_of(&self.identity, it));
-        newest.map_or(Ok(()), |it| {
-            it.stored_bytes = Some(self.stored);
-            it.save()
-        })
+            .find(|record| is_of(&self.identity, record))
+        {
+            Some(newest) if newest.stored_bytes != Some(self.stored) => {
+                newest.stored_bytes = Some(self.stored);
+                newest.save()
+            }
+            _ => Ok(()),
+        }
     }
 
     fn may_expire(&self, record: &Record) -> bool {
@@ -245,15 +442,4 @@ impl Repository {
 
 fn is_of(identity: &Catalog, record: &Record) -> bool {
     (&record.catalog.repository, &record.catalog.s3) == (&identity.repository, &identity.s3)
-}
-
-/// The last backup of a copy that a restore or a move has replaced, if it was taken after `since`. `catalogs`: newest first.
-fn undo_point(catalogs: &[&Catalog], since: &str) -> Option<usize> {
-    let is_replaced = |old: &Entry| {
-        let current = catalogs[0].entry(&old.source);
-        *old.taken > *since && current.is_some_and(|it| it.source.location != old.source.location)
-    };
-    catalogs
-        .iter()
-        .position(|it| it.volumes.iter().any(is_replaced))
 }

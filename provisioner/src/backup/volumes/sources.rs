@@ -150,6 +150,7 @@ mod tests {
             bytes: 0,
             digest: String::new(),
             links: Vec::new(),
+            generation: 0,
             group: (name != "other").then(|| "data".to_owned()),
         };
         let all = ["data", "other", "log"];

@@ -40,6 +40,9 @@ pub(crate) struct Report {
     /// By worker that is down: those of its portable claims that would be restored, with the times of their backups.
     #[serde(skip)]
     pub rollbacks: BTreeMap<String, Vec<(String, String)>>,
+    /// By worker that is down: the groups of portable claims that have room elsewhere, and whose pods need none of its other volumes.
+    #[serde(skip)]
+    pub separable: BTreeMap<String, Vec<Vec<String>>>,
     /// The claims that should have backups.
     #[serde(skip)]
     pub protected: Vec<String>,
@@ -102,6 +105,11 @@ impl Report {
                 transfers.iter().filter_map(Transfer::rollback).collect(),
             );
             let placement = Placer::new(view).without(worker).place(transfers);
+            if view.cluster.is_up(Role::Worker, worker) == Some(false) {
+                report
+                    .separable
+                    .insert(worker.clone(), separable(view, worker, &placement.groups));
+            }
             report
                 .without_room
                 .extend(placement.shortage().map(|_| worker.clone()));
@@ -142,6 +150,12 @@ impl Report {
                 format!("{claim} has lost its data on {node}: use {restore}, or delete the claim");
             self.problems
                 .push(Code::Volume.problem(what).owned_by(Owner::Tenant));
+            // Only the tenant can restore it, but a disk that loses files is the operator's concern.
+            if is_missing(volume, inventory) && matches!(view.target, Target::Ordered(_)) {
+                let what =
+                    format!("the image of {claim} is missing on {node}: check that worker's disk");
+                self.problems.push(Code::Volume.problem(what));
+            }
         } else if volume.annotation(HELD).is_some() {
             let problem =
                 Code::Volume.problem(format!("{claim} is stopped by an unfinished transfer"));
@@ -192,9 +206,11 @@ impl Report {
         });
         if volume.is_backed_up() {
             self.protected.push(claim.clone());
-            if let Some(inventory) =
-                inventory.filter(|_| !has_snapshots && view.stack.supports_volume_snapshots)
-            {
+            if let Some(inventory) = inventory.filter(|_| {
+                !has_snapshots
+                    && !is_missing(volume, inventory)
+                    && view.stack.supports_volume_snapshots
+            }) {
                 self.notices
                     .push(without_snapshots(view, volume, inventory));
             }
@@ -241,6 +257,25 @@ impl Report {
         };
         self.items.iter().map(line).collect()
     }
+}
+
+fn separable(view: &View<'_>, worker: &str, groups: &[Vec<Transfer>]) -> Vec<Vec<String>> {
+    let (Some(pods), Some(bound)) = (
+        &view.cluster.pods,
+        view.cluster.bound_claims(Role::Worker, worker),
+    ) else {
+        return Vec::new();
+    };
+    let is_whole = |claims: &Vec<String>| {
+        let mut companions = claims
+            .iter()
+            .flat_map(|claim| Placer::companions_in(pods, claim));
+        companions.all(|other| claims.contains(&other) || !bound.contains(&other))
+    };
+    let claims = groups
+        .iter()
+        .map(|group| Vec::from_iter(group.iter().map(|it| it.volume.claim())));
+    claims.filter(is_whole).collect()
 }
 
 /// The age, in seconds, at which a volume's scheduled backup is overdue.

@@ -44,7 +44,7 @@ fn hosts() -> Recording {
         }
         if call.contains("export") {
             Some(result(0))
-        } else if call.contains("import") || call.contains("keep-only") {
+        } else if call.contains("import") || call.contains("delete-copy") {
             Some(result(()))
         } else if call.contains("list /api/v1/persistentvolumes") {
             Some(ended(0, &json!({"items": [volume().object]}).to_string()))
@@ -68,8 +68,8 @@ fn no_fault_in_a_move_loses_the_only_copy_or_leaves_the_volume_stopped() {
     for run in hosts().with_each_fault(step("w2", action)) {
         run.assert_order(&[&hold, &source, "export", "import", COPY, &target]);
         run.assert_after("export", &source, 2);
-        run.assert_after("keep-only", &target, 2);
-        assert!(run.fault.is_some() || run.did("keep-only"));
+        run.assert_after("delete-copy", &target, 2);
+        assert!(run.fault.is_some() || run.did("delete-copy"));
         assert!(
             !run.did(&hold) || run.did(&release) || run.fault == Some(Fault::Disconnects),
             "{run:#?}"

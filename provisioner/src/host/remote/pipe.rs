@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
@@ -41,7 +41,24 @@ impl Pipe {
     }
 
     pub(crate) fn start(command: Command, cancel: &CancelToken) -> Result<Self> {
-        let (mut command, start) = (ssh::piped(command), Instant::now());
+        Self::spawn(ssh::piped(command), cancel)
+    }
+
+    /// Starts a process whose output holds a single write, so that it waits whenever the caller stops reading. Each read must have
+    /// room for a whole write.
+    pub(crate) fn start_in_lockstep(command: Command, cancel: &CancelToken) -> Result<Self> {
+        // With O_DIRECT, each write takes a page of its own, and the size is rounded up to one page (pipe(2)).
+        let (reader, writer) = nix::unistd::pipe2(OFlag::O_DIRECT | OFlag::O_CLOEXEC)?;
+        fcntl(&writer, FcntlArg::F_SETPIPE_SZ(1))?;
+        let mut command = ssh::piped(command);
+        command.stdout(writer);
+        let mut pipe = Self::spawn(command, cancel)?;
+        pipe.child.stdout = Some(reader.into());
+        Ok(pipe)
+    }
+
+    fn spawn(mut command: Command, cancel: &CancelToken) -> Result<Self> {
+        let start = Instant::now();
         let mut child = loop {
             match command.spawn() {
                 // Another thread's child briefly holds a binary that was just written.

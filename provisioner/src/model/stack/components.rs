@@ -248,7 +248,7 @@ mod tests {
                 assert!(
                     numbers(minor).is_some()
                         && date.len() == 10
-                        && daemon::timestamp::is_rfc3339_prefix(date),
+                        && tenant_api::parse_point_time(date).is_ok(),
                     "{minor} {date}"
                 );
             }

@@ -13,6 +13,7 @@ pub(super) const NODES: &str = "nodes";
 pub(super) const PODS: &str = "pods";
 pub(super) const BUDGETS: &str = "budgets";
 pub(super) const CLAIMS: &str = "claims";
+pub(super) const CLAIM_OBJECTS: &str = "claim-objects";
 
 /// What `kubectl get nodes` shows as a node's role.
 pub(crate) const LABEL: &str = "node-role.kubernetes.io/worker";
@@ -48,6 +49,7 @@ pub(super) fn questions() -> BTreeMap<String, Call> {
         (PODS, kube::pods_with_constraints().call()),
         (BUDGETS, kube::blocking_budgets().call()),
         (CLAIMS, volumes().call()),
+        (CLAIM_OBJECTS, claim_uids().call()),
     ]
     .map(|(name, line)| (name.to_owned(), line))
     .into()
@@ -55,6 +57,10 @@ pub(super) fn questions() -> BTreeMap<String, Call> {
 
 pub(super) fn volumes() -> Selection<Value> {
     kube::objects("persistentvolumes")
+}
+
+pub(super) fn claim_uids() -> Selection<kube::Summary> {
+    kube::values("persistentvolumeclaims", &["metadata", "uid"])
 }
 
 pub(super) fn nodes(items: Vec<kube::Node>) -> BTreeMap<String, Node> {

@@ -1,6 +1,6 @@
 //! Persistent volumes whose data is on a node's disk, whoever created them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -72,11 +72,61 @@ impl Volume {
     }
 }
 
+/// Counts a volume as released if its claim, whose UID is in `deleted`, waits only for a worker that is down. Kubernetes keeps
+/// such a claim until that worker confirms that its pods have stopped.
+pub(super) fn release_deleted(
+    objects: &mut [Value],
+    deleted: &BTreeSet<String>,
+    nodes: &BTreeMap<String, Node>,
+) {
+    for object in objects.iter_mut().filter(|_| !deleted.is_empty()) {
+        let is_given_up = agent::storage::volume::Volume::parse(object).is_some_and(|volume| {
+            deleted.contains(volume.claim_field("uid"))
+                && nodes.get(&volume.node).is_none_or(|node| !node.is_up)
+        });
+        if is_given_up {
+            object["status"] = serde_json::json!({"phase": "Released"});
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_deleted_claim_is_given_up_only_on_a_worker_that_is_down() {
+        let nodes = [("up", true), ("down", false)].map(|(name, is_up)| {
+            (
+                name.to_owned(),
+                Node {
+                    is_up,
+                    ..Node::default()
+                },
+            )
+        });
+        let mut objects = [("up", "1"), ("down", "2"), ("down", "3")].map(|(node, uid)| {
+            agent::storage::volume::Volume::new(
+                "pvc",
+                node,
+                0,
+                1 << 30,
+                json!({"claimRef": {"uid": uid}}),
+            )
+            .object
+        });
+        release_deleted(
+            &mut objects,
+            &["1", "2"].map(str::to_owned).into(),
+            &nodes.into(),
+        );
+        assert_eq!(
+            objects.map(|it| Volume::parse(&it).unwrap().is_bound),
+            [true, false, true]
+        );
+    }
 
     #[test]
     fn a_volume_is_on_every_host_that_may_have_its_data() {

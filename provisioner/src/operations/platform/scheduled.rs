@@ -17,7 +17,7 @@ use config::broker::PlansFile;
 use config::platform::OffsiteBackups;
 use daemon::timestamp::{rfc3339, unix_seconds};
 
-use crate::backup::platform::offsite::{FROZEN, HEADER, Repository, STAGE};
+use crate::backup::platform::offsite::{Content, FROZEN, HEADER, Ledger, Repository, STAGE};
 use crate::backup::platform::{BACKUPS, FORMAT, Header, PROVISIONER};
 use crate::host::environment::CancelToken;
 use crate::model::input::read_as;
@@ -67,7 +67,10 @@ pub(crate) fn run() -> Result<bool> {
     let Some(config) = config.filter(|_| is_due(&state, changed, fleet.now)) else {
         return Ok(false);
     };
-    let result = take(config, &client, fleet.now / state.interval.unwrap_or(1));
+    let mut ledger: Ledger = serde_json::from_value(state.ledger.take()).unwrap_or_default();
+    let result = take(config, &client, &mut ledger, fleet.now);
+    state.damaged = ledger.last_replacement();
+    state.ledger = serde_json::to_value(ledger)?;
     let cleaned = clean();
     state.attempted = fleet.now;
     state.error = result
@@ -90,7 +93,7 @@ fn is_due(state: &OffsiteBackup, changed: u64, now: u64) -> bool {
     now.abs_diff(state.attempted) >= wait || (state.attempted..now).contains(&changed)
 }
 
-fn take(config: OffsiteBackups, client: &Client, turn: u64) -> Result<()> {
+fn take(config: OffsiteBackups, client: &Client, ledger: &mut Ledger, now: u64) -> Result<()> {
     if let Some(directory) = &config.directory {
         let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
         ensure!(
@@ -157,12 +160,12 @@ fn take(config: OffsiteBackups, client: &Client, turn: u64) -> Result<()> {
     }
     run_as(BROKER_USER, &[PROVISIONER, "platform", "backup", "freeze"])?;
     let excluded = Vec::from_iter(header.bundles.into_keys());
-    repository.add(
-        &[STAGE, FROZEN, SSH_DIRECTORY, BUNDLES],
-        &excluded,
-        keep,
-        turn,
-    )
+    let content = Content {
+        paths: &[STAGE, FROZEN, SSH_DIRECTORY, BUNDLES],
+        excluded: &excluded,
+        header: HEADER,
+    };
+    repository.add(&content, keep, ledger, now).map(drop)
 }
 
 /// Runs as the broker's user: root would follow the links that it puts into its own directory.

@@ -269,6 +269,12 @@ fn backup_problem(state: Option<&OffsiteBackup>, is_scheduled: bool, now: u64) -
     {
         return Some(format!("the last off-site backup failed: {error}"));
     }
+    if state
+        .and_then(|it| it.damaged)
+        .is_some_and(|since| since.abs_diff(now) < 86_400)
+    {
+        return Some("the off-site repository was damaged, so a new one has taken its place, and older backups may be unreadable: check its storage".to_owned());
+    }
     let advice = if is_scheduled {
         "see the journal of gatehouse-offsite-backup on the leader"
     } else {

@@ -2,24 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::SystemTime;
 
-use agent::storage::volume::{self, RESTORED_FROM, Volume};
-use anyhow::{Context as _, Result, bail};
-use serde_json::{Value, json};
+use agent::storage::volume::{HELD, RESTORED, RESTORED_FROM, Volume};
+use anyhow::Result;
+use config::roles::Role;
+use tenant_api::PointSelector;
 
+use super::new_claim::{add, find_claim, new_volume};
 use super::volumes::{no_room, restore, view};
 use crate::backup::restic::Restic;
-use crate::backup::volumes::points;
+use crate::backup::volumes::points::{self, ListedPoint};
 use crate::host::environment::{Environment, Proposal};
 use crate::host::site::Site;
-use crate::model::catalog::{Entry, VolumeBackup};
+use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
-use crate::model::kube;
 use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
-use crate::model::render::addons::storage::CLASS;
-use crate::phases::volumes::transfer;
+use crate::phases::volumes::transfer::replace::{UndoPolicy, without_undo_advice};
 use crate::planning::survey::Wanted;
 
 /// A claim to restore.
@@ -31,12 +30,25 @@ pub struct ClaimRestore {
     pub new_name: Option<String>,
 }
 
+/// Options of [`restore_claims_with`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClaimRestoreOptions {
+    /// The restore point. `None`: the data as of the backup.
+    pub point: Option<PointSelector>,
+    /// Whether a claim may be replaced without those that were captured with it.
+    pub is_partial: bool,
+    pub undo: UndoPolicy,
+    /// When it was first requested, in seconds since 1970. A later attempt then selects the same points, and repeats no work.
+    pub requested: Option<u64>,
+}
+
 /// Restores claims from a backup or, with `time`, from the newest restore point at or before it. A claim whose data is replaced
-/// has its pods restarted. Nothing else is changed. Returns a message with the age of each claim's data.
+/// gets an undo point in the backup's directory, and has its pods restarted. A deleted claim is created again. Returns a message
+/// with the age of each claim's data.
 ///
 /// # Errors
-/// [`Error::Invalid`], with a message for the tenant, if the backup or the cluster lacks a claim, or no worker has room. After
-/// any failure, a claim that was not restored keeps its data.
+/// [`Error::Invalid`], with a message for the tenant, if the backup lacks a claim, a claim of the same instant is left out, no
+/// worker has room, or the undo point fails. After any failure, a claim that was not restored keeps its data.
 pub fn restore_claims(
     wanted: &Wanted,
     backup: VolumeBackup,
@@ -44,56 +56,90 @@ pub fn restore_claims(
     time: Option<&str>,
     environment: &Environment<'_>,
 ) -> Result<Vec<String>, Error> {
-    let names = Vec::from_iter(claims.iter().map(|it| it.claim.as_str()));
-    let backup = Arc::new(match time {
-        None => backup,
-        Some(time) => points::find(&backup, &names, time)?.ok_or_else(|| {
-            let names = names.join(" and ");
-            Error::Invalid(format!(
-                "there is no restore point of {names} at or before {time}: list the restore points"
-            ))
-        })?,
-    });
-    let mut entries = Vec::new();
-    for claim in names {
-        let known = || backup.catalog.volumes.iter();
-        entries.push(known().find(|it| it.source.claim == claim).ok_or_else(|| {
-            let known = BTreeSet::from_iter(known().map(|it| it.source.claim.as_str()));
-            let known = Vec::from_iter(known).join(", ");
-            Error::Invalid(format!(
-                "the backup has no claim {claim}, which may be newer or of a class without backups: choose one of {known}"
-            ))
-        })?);
+    let options = ClaimRestoreOptions {
+        point: time.map(|time| PointSelector::At(time.to_owned())),
+        ..ClaimRestoreOptions::default()
+    };
+    let mut messages = restore_claims_with(wanted, &backup, claims, &options, environment)?;
+    messages.truncate(claims.len());
+    Ok(messages)
+}
+
+/// As [`restore_claims`]. Further messages name the undo points.
+pub(crate) fn restore_claims_with(
+    wanted: &Wanted,
+    backup: &VolumeBackup,
+    claims: &[ClaimRestore],
+    options: &ClaimRestoreOptions,
+    environment: &Environment<'_>,
+) -> Result<Vec<String>, Error> {
+    let points = select(backup, claims, options)?;
+    if !options.is_partial {
+        let in_place = claims
+            .iter()
+            .zip(&points)
+            .filter(|(claim, _)| claim.new_name.is_none());
+        check_groups(&Vec::from_iter(in_place.map(|(_, point)| point)))?;
     }
-    Restic::new(
-        &backup,
-        &wanted.spec,
-        Some(&wanted.bundle),
-        &environment.cancel,
-    )?
-    .require(entries.iter().copied())?;
+    let backup_of = |point: &ListedPoint| VolumeBackup {
+        catalog: point.repository.clone(),
+        ..backup.clone()
+    };
+    for same_repository in points.chunk_by(|a, b| a.repository == b.repository) {
+        let restic = Restic::new(
+            &backup_of(&same_repository[0]),
+            &wanted.spec,
+            Some(&wanted.bundle),
+            &environment.cancel,
+        )?;
+        let entries = Vec::from_iter(same_repository.iter().map(|point| point.entry.clone()));
+        restic
+            .as_store()
+            .require(&entries)
+            .inspect_err(|_| points::suspect(backup))?;
+    }
     let mut site = Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), environment)?;
     site.lock_skipping_workers("restore", false)?;
     let found = wanted.look(&site)?;
     let view = view(wanted.view(&found), &site)?;
-    let (mut replaced, mut added) = (Vec::<Transfer>::new(), Vec::new());
-    let mut ages = Vec::new();
-    for (ClaimRestore { claim, new_name }, entry) in claims.iter().zip(entries) {
+    let mut replaced = Vec::<Transfer>::new();
+    let mut added = Vec::<Transfer>::new();
+    let mut messages = Vec::new();
+    for (ClaimRestore { claim, new_name }, point) in claims.iter().zip(&points) {
+        let entry = &point.entry;
         let copy = new_name
             .as_ref()
             .map(|it| format!(" as {it}"))
             .unwrap_or_default();
-        ages.push(format!(
+        messages.push(format!(
             "the volume of {claim} was restored{copy} with its data as of {}",
             entry.taken
         ));
-        let origin = Origin::Backup(Arc::clone(&backup), Box::new(entry.clone()));
+        let origin = Origin::Backup(Arc::new(backup_of(point)), Box::new(entry.clone()));
         if let Some(name) = new_name {
             added.extend(
                 new_volume(&site, &view, entry, name)?.map(|it| Transfer::new(&it, origin)),
             );
-        } else if replaced.iter().all(|it| it.volume.claim() != *claim) {
-            replaced.push(Transfer::new(available(&site, &view, claim)?, origin));
+        } else if replaced
+            .iter()
+            .chain(&added)
+            .any(|it| it.volume.claim() == *claim)
+        {
+            continue;
+        } else if let Some(name) = deleted_name(&site, &view, claim)? {
+            // Its pod needs it on the worker of the claims that were captured with it.
+            let mut volumes = placement::volumes(&view).filter(|it| !site.is_skipped(&it.node));
+            let companion = volumes.find(|it| point.details.captured_with.contains(&it.claim()));
+            let to = companion.map(|it| it.node.clone()).unwrap_or_default();
+            added.extend(new_volume(&site, &view, entry, name)?.map(|it| Transfer {
+                to,
+                ..Transfer::new(&it, origin)
+            }));
+        } else {
+            replaced.push(Transfer::new(
+                replaceable(&site, &view, claim, options.undo)?,
+                origin,
+            ));
             environment.propose(&Proposal::RestoreClaim {
                 claim,
                 taken: &entry.taken,
@@ -104,11 +150,122 @@ pub fn restore_claims(
     if let Some(shortage) = placement.shortage() {
         return Err(no_room(&shortage));
     }
+    // A pod starts as soon as its deleted claim is back, so its other claims come first.
+    if !replaced
+        .iter()
+        .all(|transfer| is_done(transfer, options.requested))
+    {
+        messages.extend(restore(&site, &view, replaced, options.undo)?);
+    }
     for transfer in placement.groups.concat() {
         add(&site, transfer)?;
     }
-    restore(&site, &view, replaced)?;
-    Ok(ages)
+    Ok(messages)
+}
+
+/// The restore point of each claim.
+fn select(
+    backup: &VolumeBackup,
+    claims: &[ClaimRestore],
+    options: &ClaimRestoreOptions,
+) -> Result<Vec<ListedPoint>, Error> {
+    let names = Vec::from_iter(claims.iter().map(|it| it.claim.as_str()));
+    if let Some(selector) = &options.point {
+        // The time of a restore point is rounded up.
+        return Ok(points::select(
+            backup,
+            &names,
+            selector,
+            options.requested.map(|time| time + 1),
+        )?);
+    }
+    let known = || backup.catalog.volumes.iter();
+    let in_backup = |claim| {
+        let entry = known().find(|it| it.source.claim == claim).ok_or_else(|| {
+            let known = BTreeSet::from_iter(known().map(|it| it.source.claim.as_str()));
+            let known = Vec::from_iter(known).join(", ");
+            Error::Invalid(format!(
+                "the backup has no claim {claim}, which may be newer or of a class without backups: choose one of {known}"
+            ))
+        })?;
+        Ok(ListedPoint::new(&backup.catalog, entry))
+    };
+    names.into_iter().map(in_backup).collect()
+}
+
+/// Refuses to give a pod data of different times, such as a database's tables without its log. Pure.
+fn check_groups(points: &[&ListedPoint]) -> Result<(), Error> {
+    for ListedPoint { claim, details, .. } in points {
+        let mut missing = details.captured_with.clone();
+        missing.retain(|other| {
+            !points
+                .iter()
+                .any(|it| it.claim == *other && it.details.time == details.time)
+        });
+        if !missing.is_empty() {
+            return Err(Error::Invalid(format!(
+                "{claim} was captured together with {} at {}: restore them all from that time, or use --partial (the parameter partial_restore)",
+                missing.join(", "),
+                details.time
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether an earlier attempt at the same request has restored a volume. Repeating that would replace the writes since.
+fn is_done(transfer: &Transfer, requested: Option<u64>) -> bool {
+    let volume = &transfer.volume;
+    requested.is_some_and(|time| volume.time(RESTORED) > Some(time.cast_signed()))
+        && volume.annotation(HELD).is_none()
+        && transfer
+            .rollback()
+            .is_some_and(|(_, taken)| volume.annotation(RESTORED_FROM) == Some(&taken))
+}
+
+/// The name of a claim that has to be created again.
+fn deleted_name<'a>(
+    site: &Site<'_>,
+    view: &View<'_>,
+    claim: &'a str,
+) -> Result<Option<&'a str>, Error> {
+    let Some((namespace, name)) = claim.split_once('/') else {
+        return Ok(None);
+    };
+    let Some(object) = find_claim(site, namespace, name)? else {
+        return Ok(Some(name));
+    };
+    if object["metadata"]["deletionTimestamp"].is_string() {
+        return Err(Error::Invalid(format!(
+            "the claim {claim} is being deleted, and waits for its pods: delete them, and then restore it"
+        )));
+    }
+    // An interrupted restore has created the claim, but not its volume.
+    let is_unfinished = object["metadata"]["annotations"][RESTORED_FROM].is_string()
+        && placement::volumes(view).all(|it| it.claim() != claim);
+    Ok(is_unfinished.then_some(name))
+}
+
+/// A claim's volume. On a worker that is down, its owner must have given up its data.
+fn replaceable<'a>(
+    site: &Site<'_>,
+    view: &'a View<'_>,
+    claim: &str,
+    undo: UndoPolicy,
+) -> Result<&'a Volume, Error> {
+    let is_down =
+        |node: &str| site.is_skipped(node) && view.cluster.is_up(Role::Worker, node) == Some(false);
+    match placement::volumes(view)
+        .find(|it| it.claim() == claim && it.copy().is_some() && is_down(&it.node))
+    {
+        Some(volume) if undo.is_waived => Ok(volume),
+        Some(volume) => Err(without_undo_advice(
+            site,
+            claim,
+            &format!("{} is down", volume.node),
+        )),
+        None => available(site, view, claim),
+    }
 }
 
 /// A claim's volume, unless its pod may run on a worker that cannot stop it.
@@ -120,7 +277,7 @@ pub(in crate::operations) fn available<'a>(
     let volume = placement::volumes(view).find(|it| it.claim() == claim);
     let volume = volume.ok_or_else(|| {
         Error::Invalid(format!(
-            "the cluster has no bound claim {claim}: create it with its pod first"
+            "the cluster has no bound claim {claim}: check its name, or start its pod or delete it if it is Pending"
         ))
     })?;
     let node = &volume.node;
@@ -132,95 +289,36 @@ pub(in crate::operations) fn available<'a>(
     Ok(volume)
 }
 
-/// The volume for a new claim, without a worker. `None` if an earlier attempt has created it.
-fn new_volume(
-    site: &Site<'_>,
-    view: &View<'_>,
-    entry: &Entry,
-    name: &str,
-) -> Result<Option<Volume>> {
-    let namespace = entry.source.claim.split_once('/').map(|it| it.0);
-    let Some(namespace) = namespace.filter(|_| volume::is_name(name)) else {
-        bail!(Error::Invalid(format!(
-            "{} cannot be restored as {}: use the name of a claim, without a namespace",
-            entry.source.claim,
-            config::error::quoted(name)
-        )));
-    };
-    if entry.source.claim == format!("{namespace}/{name}")
-        && find_claim(site, namespace, name)?
-            .is_some_and(|it| it["metadata"]["annotations"][RESTORED_FROM].is_null())
-    {
-        bail!(Error::Invalid(format!(
-            "{name} is the claim's own name: to replace its data, give no new name"
-        )));
-    }
-    let exists = |volume: &str| placement::volumes(view).any(|it| it.name() == volume);
-    let volume = match find_claim(site, namespace, name)? {
-        None => format!(
-            "restored-{}",
-            &agent::sha256::of(format!("{namespace}/{name} {:?}", SystemTime::now()))[..32]
-        ),
-        Some(claim) => {
-            // An attempt that failed may have been at another restore point.
-            let taken = claim["metadata"]["annotations"][RESTORED_FROM].as_str();
-            let is_own = |volume| taken.is_some_and(|it| it == entry.taken || !exists(volume));
-            let Some(volume) = claim["spec"]["volumeName"]
-                .as_str()
-                .filter(|it| is_own(it) && volume::is_name(it))
-            else {
-                bail!(Error::Invalid(format!(
-                    "the claim {namespace}/{name} exists: delete it, or choose another name"
-                )));
-            };
-            volume.to_owned()
-        }
-    };
-    // The UID follows once the claim exists.
-    let reference = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name, "uid": "0"});
-    let spec = json!({
-        "claimRef": reference,
-        "accessModes": ["ReadWriteOnce"],
-        "storageClassName": CLASS,
-        "persistentVolumeReclaimPolicy": "Delete",
-    });
-    Ok((!exists(&volume))
-        .then(|| Volume::new(&volume, "", 0, entry.source.image_size(entry.bytes), spec)))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::catalog::{Catalog, Entry, Source};
 
-/// Creates the claim first, which takes its name and lets an interrupted restore resume.
-fn add(site: &Site<'_>, mut transfer: Transfer) -> Result<()> {
-    let volume = &transfer.volume;
-    let [namespace, name] = ["namespace", "name"].map(|it| volume.claim_field(it));
-    let taken = transfer.rollback().map(|it| it.1).unwrap_or_default();
-    if find_claim(site, namespace, name)?.is_none() {
-        let spec = json!({
-            "accessModes": ["ReadWriteOnce"],
-            "storageClassName": CLASS,
-            "volumeName": volume.name(),
-            "resources": {"requests": {"storage": volume::to_quantity(volume.capacity)}},
-        });
-        let metadata =
-            json!({"namespace": namespace, "name": name, "annotations": {RESTORED_FROM: taken}});
-        site.kube().create(&[json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})])?;
+    #[test]
+    fn a_claim_is_replaced_only_together_with_those_of_the_same_instant() {
+        let entry = |name: &str| Entry {
+            source: Source::of(&Volume::new(name, "w1", 0, 1 << 30, serde_json::json!({}))),
+            taken: "2026-12-24T10:15:00Z".to_owned(),
+            snapshot: String::new(),
+            bytes: 0,
+            digest: String::new(),
+            links: Vec::new(),
+            group: (name != "other").then(|| "data".to_owned()),
+            generation: 0,
+        };
+        let catalog = Catalog {
+            volumes: ["data", "wal", "other"].map(entry).into(),
+            ..Catalog::default()
+        };
+        let [data, mut wal, other] =
+            [0, 1, 2].map(|index| ListedPoint::new(&catalog, &catalog.volumes[index]));
+        assert!(check_groups(&[&other]).is_ok() && check_groups(&[&data, &wal]).is_ok());
+        let error = check_groups(&[&data, &other]).unwrap_err().to_string();
+        assert!(
+            error.contains("data was captured together with wal"),
+            "{error}"
+        );
+        wal.details.time = "2026-12-24T10:30:00Z".to_owned();
+        assert!(check_groups(&[&data, &wal]).is_err());
     }
-    let annotation = json!({"metadata": {"annotations": {RESTORED_FROM: taken}}});
-    site.kube()
-        .patch("persistentvolumeclaims", Some(namespace), name, &annotation)?;
-    let claim = find_claim(site, namespace, name)?.context("the new claim was deleted")?;
-    transfer.volume.object["spec"]["claimRef"]["uid"] = claim["metadata"]["uid"].clone();
-    transfer::create(site, &transfer)?;
-    site.environment.notice(&format!(
-        "the claim {} was created with the data as of {taken}",
-        transfer.volume.claim()
-    ));
-    Ok(())
-}
-
-fn find_claim(site: &Site<'_>, namespace: &str, name: &str) -> Result<Option<Value>> {
-    site.kube().get(
-        &kube::objects("persistentvolumeclaims")
-            .namespace(namespace)
-            .name(name),
-    )
 }

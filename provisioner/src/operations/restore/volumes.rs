@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use agent::component::Trace;
 use agent::protocol::Request;
-use agent::storage::jobs::Job;
 use agent::storage::volume::{Inventory, STATIC_ROOT, Volume};
 use anyhow::{Context as _, Result, bail};
 
 use crate::backup::restic::Restic;
 use crate::host::site::Site;
-use crate::model::catalog::{Source, VolumeBackup};
+use crate::model::catalog::{Entry, Source, VolumeBackup};
 use crate::model::error::Error;
 use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
 use crate::operations::backup::verify_volumes;
+use crate::phases::volumes::transfer::replace::{self, UndoPolicy};
 use crate::phases::volumes::{self, transfer};
 use crate::planning::survey::Wanted;
 
@@ -25,7 +25,7 @@ pub enum RestoredVolumes {
     /// Those that no worker has; the others keep their newer data
     #[default]
     Missing,
-    /// All; their newer data is lost
+    /// All; their newer data is kept in an undo point
     All,
     /// None
     None,
@@ -36,6 +36,7 @@ pub(super) struct Recovery<'a> {
     pub wanted: &'a Wanted,
     pub backup: Option<Arc<VolumeBackup>>,
     pub choice: RestoredVolumes,
+    pub undo: UndoPolicy,
 }
 
 impl Recovery<'_> {
@@ -47,9 +48,9 @@ impl Recovery<'_> {
             .as_deref()
             .filter(|it| !it.catalog.volumes.is_empty())
         {
-            Some(backup) if is_quick => {
-                Restic::new(backup, spec, Some(bundle), cancel)?.require(&backup.catalog.volumes)
-            }
+            Some(backup) if is_quick => Restic::new(backup, spec, Some(bundle), cancel)?
+                .as_store()
+                .require(&backup.catalog.volumes),
             Some(backup) => Ok(verify_volumes(backup, Some(spec), bundle, cancel).map(drop)?),
             None => Ok(()),
         }
@@ -75,7 +76,6 @@ impl Recovery<'_> {
                     Request::Leaves(vec![Trace::Folder(STATIC_ROOT.to_owned())]),
                 )?;
                 transfer::import_directory(site, node, location, backup, entry)?;
-                site.storage::<()>(node, &Job::KeepOnly(location.clone()))?;
             }
         }
         Ok(())
@@ -135,7 +135,7 @@ impl Recovery<'_> {
                 site.environment.notice(&format!("warning: the volume of {claim} has no data: restore it with --claim, or delete the claim"));
             }
         }
-        restore(site, &view, transfers)
+        restore(site, &view, transfers, self.undo).map(drop)
     }
 }
 
@@ -148,7 +148,24 @@ pub(in crate::operations) fn view<'a>(mut view: View<'a>, site: &Site<'_>) -> Re
     Ok(view)
 }
 
-pub(super) fn restore(site: &Site<'_>, view: &View<'_>, transfers: Vec<Transfer>) -> Result<()> {
+/// Returns a message about each undo point.
+pub(super) fn restore(
+    site: &Site<'_>,
+    view: &View<'_>,
+    transfers: Vec<Transfer>,
+    undo: UndoPolicy,
+) -> Result<Vec<String>> {
+    let mut messages = Vec::new();
+    let mut report = |entries: Vec<Entry>| {
+        for Entry { source, taken, .. } in entries {
+            let message = format!(
+                "the replaced data of {} is kept for a day: to undo the restore, restore it with --at {taken}",
+                source.claim
+            );
+            site.environment.notice(&message);
+            messages.push(message);
+        }
+    };
     let mut images = Vec::new();
     for it in transfers {
         match &it.from {
@@ -157,19 +174,20 @@ pub(super) fn restore(site: &Site<'_>, view: &View<'_>, transfers: Vec<Transfer>
                     && it.volume.copy().is_none()
                     && is_worker(site, &it.volume.node) =>
             {
-                transfer::restore_directory(site, &it.volume, backup, entry)?;
+                report(replace::restore_directory(
+                    site, &it.volume, backup, entry, undo,
+                )?);
             }
             _ => images.push(it),
         }
     }
     let placement = Placer::new(view).place(images);
-    placement
-        .groups
-        .iter()
-        .try_for_each(|it| transfer::restore(site, it))?;
+    for group in &placement.groups {
+        report(replace::restore(site, group, undo)?);
+    }
     match placement.shortage() {
         Some(shortage) => bail!(no_room(&shortage)),
-        None => Ok(()),
+        None => Ok(messages),
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod copy;
 mod pods;
+pub(crate) mod replace;
 mod rounds;
 
 use std::time::SystemTime;
@@ -15,17 +16,17 @@ use anyhow::{Context as _, Result, ensure};
 use config::cluster::{Blocked, Host};
 use config::roles::Role;
 use daemon::timestamp::rfc3339_seconds;
+use deletion::{CopyLocation, Reason};
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::copy::import_directory;
 use self::copy::{Staged, location, precopy, stage_all};
 pub(super) use self::pods::hold;
-use self::pods::{Stop, TIMEOUT, delete_pods, patch, resume, stop_pods, users};
+use self::pods::{Stop, TIMEOUT, delete_pods, patch, resume, stop_pods};
 use crate::host::site::Site;
 use crate::host::wait::unless;
-use crate::model::catalog::{Entry, VolumeBackup};
+use crate::model::catalog::Entry;
 use crate::model::error::Error;
-use crate::model::kube::Pod;
 use crate::model::plan::placement::{Origin, Transfer};
 use crate::phases::{nodes, removal};
 
@@ -74,6 +75,7 @@ pub(crate) fn move_group(
                 &Vec::from_iter(group.iter().filter_map(refresh)),
                 &copied,
             )?,
+            None,
         )
     };
     let replicated = group
@@ -95,7 +97,7 @@ pub(crate) fn move_group(
 }
 
 /// Takes the volumes of a worker that is down to others. The caller's gate decides last, because the worker may recover meanwhile.
-pub(super) fn rescue(
+pub(crate) fn rescue(
     site: &Site<'_>,
     host: &str,
     source: Option<&Host>,
@@ -126,7 +128,7 @@ pub(super) fn rescue(
         staged.extend(copy.inspect_err(|_| drop(site.storage::<()>(host, &Job::StartPods)))?);
     }
     stop_pods(site, transfers, Stop::Forget)?;
-    commit(site, &staged)
+    commit(site, &staged, None)
 }
 
 /// Creates the PersistentVolume of a new claim, with a backup's data.
@@ -155,46 +157,8 @@ pub(crate) fn create(site: &Site<'_>, transfer: &Transfer) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the data of volumes, and restarts their pods.
-pub(crate) fn restore(site: &Site<'_>, group: &[Transfer]) -> Result<()> {
-    let staged = stage_all(site, group, &[])?;
-    let result = stop_pods(site, group, Stop::Delete).and_then(|()| commit(site, &staged));
-    result.or_else(|error| {
-        resume(site, group)
-            .with_context(|| format!("{error:#}"))
-            .and(Err(error))
-    })
-}
-
-/// Replaces the files of a static volume on its own worker, and restarts its pods.
-pub(crate) fn restore_directory(
-    site: &Site<'_>,
-    volume: &Volume,
-    backup: &VolumeBackup,
-    entry: &Entry,
-) -> Result<()> {
-    import_directory(site, &volume.node, &volume.location, backup, entry)?;
-    delete_pods(site, volume)?;
-    let terminating = || {
-        Ok(users(site, volume)?
-            .iter()
-            .filter(|it| it.is_terminating)
-            .map(Pod::full_name)
-            .collect())
-    };
-    site.poll(&volume.node, "the pods to stop", TIMEOUT)
-        .require(terminating)?;
-    site.storage::<()>(&volume.node, &Job::KeepOnly(volume.location.clone()))?;
-    patch(
-        site,
-        volume.name(),
-        &json!({"metadata": {"annotations": restored(entry)}}),
-    )?;
-    announce(site, volume, entry);
-    Ok(())
-}
-
-fn commit(site: &Site<'_>, staged: &[Staged<'_>]) -> Result<()> {
+/// Puts staged copies into service. Without a reason in `replaced`, the data that a backup replaces stays on its worker until it expires.
+fn commit(site: &Site<'_>, staged: &[Staged<'_>], replaced: Option<Reason>) -> Result<()> {
     for &Staged {
         transfer: Transfer { volume, to, from },
         copy,
@@ -243,8 +207,18 @@ fn commit(site: &Site<'_>, staged: &[Staged<'_>]) -> Result<()> {
     for &Staged { transfer, copy, .. } in staged {
         wait_for_mount(site, transfer, copy)?;
         let volume = &transfer.volume;
-        // The controller deletes it later if this fails.
-        let _ = site.storage::<()>(&volume.node, &Job::KeepOnly(location(volume, copy)));
+        let reason = match transfer.from {
+            Origin::Worker => Some(Reason::VerifiedCopy(CopyLocation::MovedVolume)),
+            Origin::Backup(..) => replaced,
+            Origin::Present(_) => None,
+        };
+        if let Some(reason) = reason {
+            // The controller deletes it later if this fails.
+            let _ = site.storage::<()>(
+                &volume.node,
+                &Job::DeleteCopy(volume.location.clone(), reason),
+            );
+        }
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ use super::access::{Admin, ClusterPath, Member};
 use super::error::{Body, Error};
 use super::{Api, reports};
 use crate::api::instances::read_restore_points;
+use crate::decisions::health;
 use crate::decisions::orders::{Change, Order};
 use crate::model::clock;
 use crate::model::parameters::{Parameters, invalid};
@@ -241,9 +242,16 @@ pub(super) async fn list_volumes(
     State(api): State<Arc<Api>>,
     member: Member,
 ) -> Result<Json<Volumes>, Error> {
-    let cluster = member.cluster(&mut api.broker.transaction()).await?;
+    let mut transaction = api.broker.transaction();
+    let cluster = member.cluster(&mut transaction).await?;
+    let is_stale = cluster.phase == Phase::Running
+        && !cluster.operation.is_in_progress()
+        && health::is_old_for_reader(&cluster, clock::now());
+    if is_stale {
+        instances::refresh_for_reader(transaction, &cluster).await;
+    }
     let points = read_restore_points(Arc::clone(&api.broker), cluster.name.clone()).await?;
-    Ok(Json(reports::volumes(&cluster, points)))
+    Ok(Json(reports::volumes(&cluster, points, is_stale)))
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]

@@ -140,7 +140,11 @@ pub(super) fn domains(cluster: &Cluster) -> Vec<String> {
     names.map(|it| it.to_string()).collect()
 }
 
-pub(super) fn volumes(cluster: &Cluster, mut points: Vec<RestorePoint>) -> wire::Volumes {
+pub(super) fn volumes(
+    cluster: &Cluster,
+    mut points: Vec<RestorePoint>,
+    stale: bool,
+) -> wire::Volumes {
     let mut all = BTreeMap::<String, wire::Volume>::new();
     for slot in &cluster.slots {
         // A long list ends with "and 3 more".
@@ -152,14 +156,12 @@ pub(super) fn volumes(cluster: &Cluster, mut points: Vec<RestorePoint>) -> wire:
             all.entry(claim.clone()).or_default().node = Some(slot.name.clone());
         }
     }
-    points.sort_by(|a, b| b.time.cmp(&a.time));
-    for RestorePoint { claim, time, bytes } in points {
-        all.entry(claim)
-            .or_default()
-            .restore_points
-            .push(wire::RestorePoint { time, bytes });
+    points.sort_by(|a, b| b.details.time.cmp(&a.details.time));
+    for RestorePoint { claim, details } in points {
+        all.entry(claim).or_default().restore_points.push(details);
     }
     wire::Volumes {
+        stale,
         volumes: all
             .into_iter()
             .map(|(claim, it)| wire::Volume { claim, ..it })

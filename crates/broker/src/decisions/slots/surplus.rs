@@ -65,6 +65,32 @@ impl Review<'_> {
             .filter(|_| can_apply)
     }
 
+    /// The workers that are held for some of their volumes, each with the claims that need not wait for those.
+    pub(crate) fn rescues(&self, cluster: &Cluster) -> Vec<(String, Vec<String>)> {
+        let rescue = |slot: &Slot| {
+            let groups = self.report.separable.get(&slot.name)?;
+            // A worker that responds is repaired first, on the way to its spare.
+            let awaits_repair = !self.report.unreachable.contains(&slot.name)
+                && self.needs_spare(cluster).is_some();
+            let is_held = matches!(self.exit(cluster, slot), Err(Refusal::Claims(_)));
+            if !is_held
+                || awaits_repair
+                || !self.is_due(cluster, slot)
+                || self.at.is_paused(cluster)
+            {
+                return None;
+            }
+            let is_permitted = |group: &&Vec<String>| {
+                let mut facts = self.report.facts(&slot.name);
+                facts.rollbacks.retain(|claim, _| group.contains(claim));
+                gate::decide(cluster, Asset::RecentWrites(slot, &facts), &self.at).is_ok()
+            };
+            let claims = Vec::from_iter(groups.iter().filter(is_permitted).flatten().cloned());
+            (!claims.is_empty()).then(|| (slot.name.clone(), claims))
+        };
+        cluster.members(Role::Worker).filter_map(rescue).collect()
+    }
+
     /// Decides again which hosts leave.
     ///
     /// # Errors

@@ -1,14 +1,21 @@
 //! The parameters that back up, restore and convert volumes. They apply to one update.
 
 use config::net::kinds::check_label;
-use daemon::timestamp::is_rfc3339_prefix;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use tenant_api::{parse_point_name, parse_point_time};
 
 use super::{MAX_CLAIMS, field, invalid};
 use crate::model::rejection::Rejection;
 
-pub(super) const NAMES: [&str; 3] = ["back_up_volumes", "restore_volumes", "convert_volume"];
+pub(super) const NAMES: [&str; 4] = [
+    "back_up_volumes",
+    "restore_volumes",
+    "convert_volume",
+    "delete_restore_point",
+];
+/// The parameters that only modify one of [`NAMES`].
+pub(super) const OPTIONS: [&str; 3] = ["restore_point", "partial_restore", "without_undo"];
 const RESTORES: &str = r#"must be a list of 1 to 100 claims, such as [{"claim": "default/data-db-0", "as": "data-copy"}]"#;
 
 /// An update of volumes.
@@ -17,12 +24,25 @@ const RESTORES: &str = r#"must be a list of 1 to 100 claims, such as [{"claim": 
 pub enum VolumeRequest {
     /// Add a restore point of all of them.
     BackUp,
+    /// The same, and keep it under this name.
+    BackUpAs(String),
+    /// Delete the restore point with this name.
+    DeletePoint(String),
     /// Restore claims.
     Restore {
         /// The claims.
         claims: Vec<ClaimRestore>,
-        /// The newest restore point at or before this time, or the start of one. `None`: the newest.
+        /// The newest restore point at or before this time. `None`: the newest.
         time: Option<String>,
+        /// In place of a time: the name of a restore point.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        point: Option<String>,
+        /// Whether a claim may be replaced without those that were captured with it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_partial: bool,
+        /// Whether the tenant has given up the data that is replaced.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_without_undo: bool,
     },
     /// Give snapshots to this claim's volume.
     Convert(String),
@@ -40,10 +60,19 @@ pub struct ClaimRestore {
 }
 
 impl VolumeRequest {
+    /// Whether it replaces data that has to be kept.
+    #[must_use]
+    pub fn takes_undo_point(&self) -> bool {
+        matches!(self, Self::Restore { claims, is_without_undo: false, .. } if claims.iter().any(|it| it.new_name.is_none()))
+    }
+
     /// What it does, and what it has done, in words for the tenant.
     pub(crate) fn titles(&self) -> [&'static str; 2] {
         match self {
-            Self::BackUp => ["Backing up the volumes", "The volumes are backed up"],
+            Self::DeletePoint(_) => ["Deleting a restore point", "The restore point is deleted"],
+            Self::BackUp | Self::BackUpAs(_) => {
+                ["Backing up the volumes", "The volumes are backed up"]
+            }
             Self::Restore { .. } => ["Restoring volumes", "The volumes are restored"],
             Self::Convert(_) => ["Converting a volume", "The volume has snapshots"],
         }
@@ -53,13 +82,28 @@ impl VolumeRequest {
 pub(super) fn parse(given: &Map<String, Value>) -> Result<Option<VolumeRequest>, Rejection> {
     let mut requests = Vec::new();
     if field(given, "back_up_volumes")? == Some(true) {
-        requests.push(VolumeRequest::BackUp);
+        requests.push(
+            point_name(given, "restore_point")?
+                .map_or(VolumeRequest::BackUp, VolumeRequest::BackUpAs),
+        );
     }
     if let Some(claims) =
         field(given, "restore_volumes").map_err(|_| invalid("restore_volumes", RESTORES))?
     {
-        requests.push(restore(claims, field(given, "backup")?)?);
+        requests.push(restore(claims, given)?);
+    } else if let Some(option) = OPTIONS[1..].iter().find(|name| given.contains_key(**name)) {
+        return Err(invalid(
+            option,
+            "applies only together with restore_volumes",
+        ));
     }
+    if requests.is_empty() && given.contains_key("restore_point") {
+        return Err(invalid(
+            "restore_point",
+            "applies only together with back_up_volumes or restore_volumes",
+        ));
+    }
+    requests.extend(point_name(given, "delete_restore_point")?.map(VolumeRequest::DeletePoint));
     if let Some(claim) = field::<String>(given, "convert_volume")? {
         if !is_claim(&claim) {
             return Err(invalid(
@@ -78,7 +122,16 @@ pub(super) fn parse(given: &Map<String, Value>) -> Result<Option<VolumeRequest>,
     }
 }
 
-fn restore(claims: Vec<ClaimRestore>, time: Option<String>) -> Result<VolumeRequest, Rejection> {
+fn point_name(given: &Map<String, Value>, parameter: &str) -> Result<Option<String>, Rejection> {
+    let name = field::<String>(given, parameter)?.map(|text| parse_point_name(&text));
+    name.transpose()
+        .map_err(|advice| invalid(parameter, advice))
+}
+
+fn restore(
+    claims: Vec<ClaimRestore>,
+    given: &Map<String, Value>,
+) -> Result<VolumeRequest, Rejection> {
     let is_valid =
         |it: &ClaimRestore| is_claim(&it.claim) && it.new_name.as_deref().is_none_or(is_name);
     if !(1..=MAX_CLAIMS).contains(&claims.len()) || !claims.iter().all(is_valid) {
@@ -92,13 +145,24 @@ fn restore(claims: Vec<ClaimRestore>, time: Option<String>) -> Result<VolumeRequ
     if targets.windows(2).any(|it| it[0] == it[1]) {
         return Err(invalid("restore_volumes", "restores into one claim twice"));
     }
-    if !time.as_deref().is_none_or(is_rfc3339_prefix) {
+    let time = field::<String>(given, "backup")?.map(|text| parse_point_time(&text));
+    let time = time
+        .transpose()
+        .map_err(|advice| invalid("backup", advice))?;
+    let point = point_name(given, "restore_point")?;
+    if time.is_some() && point.is_some() {
         return Err(invalid(
-            "backup",
-            "must be a date or a time in UTC, such as 2026-12-24 or 2026-12-24T10:15",
+            "restore_point",
+            "cannot be combined with backup: give a name or a time",
         ));
     }
-    Ok(VolumeRequest::Restore { claims, time })
+    Ok(VolumeRequest::Restore {
+        claims,
+        time,
+        point,
+        is_partial: field(given, "partial_restore")?.unwrap_or_default(),
+        is_without_undo: field(given, "without_undo")?.unwrap_or_default(),
+    })
 }
 
 fn is_claim(text: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Makes a verified copy of a volume on its target, from its worker or from a backup. The volume itself is not changed.
 
-use std::io::BufRead;
-use std::time::{Instant, SystemTime};
+use std::io::{BufRead, Read};
+use std::time::{Duration, Instant, SystemTime};
 
 use agent::storage::jobs::Job;
 use agent::storage::snapshot::{Capture, Captured, Progress, Receive, Request, Snapshot};
@@ -13,7 +13,7 @@ use indicatif::HumanBytes;
 
 use super::rounds::{self, Round};
 use crate::backup::restic::Restic;
-use crate::backup::volumes::points;
+use crate::backup::volumes::points::{self, UnreadableBackup};
 use crate::host::site::Site;
 use crate::model::catalog::{Entry, Source, VolumeBackup};
 use crate::model::error::Error;
@@ -21,6 +21,9 @@ use crate::model::plan::placement::{Origin, Transfer};
 
 /// The owner of a move's snapshots.
 const OWNER: &str = "move";
+
+/// The waits before each attempt to read a snapshot. restic itself retries a 503, but neither a 404 nor wrong bytes for long.
+const READ_DELAY_SECONDS: [u64; 3] = [0, 5, 15];
 
 /// A verified copy on the target.
 pub(super) struct Staged<'a> {
@@ -40,7 +43,30 @@ pub(super) struct Replica {
 }
 
 /// Copies the volumes that have snapshots while their pods run, until the copies are close behind or get no closer.
+///
+/// If their worker has no room for snapshots, there are no replicas, and the volumes are copied once their pods have stopped.
 pub(super) fn precopy(site: &Site<'_>, group: &[Transfer]) -> Result<Vec<Replica>> {
+    replicate(site, group)
+        .or_else(|error| do_without_snapshots(site, &group[0], error).map(|()| Vec::new()))
+}
+
+/// Returns the error of a copy from snapshots, unless a full disk explains it.
+fn do_without_snapshots(site: &Site<'_>, transfer: &Transfer, error: anyhow::Error) -> Result<()> {
+    site.environment.cancel.check()?;
+    let node = &transfer.volume.node;
+    if !site.inventory(node).is_ok_and(|found| found.is_crowded)
+        || site.inventory(&transfer.to).is_err()
+    {
+        return Err(error);
+    }
+    site.environment.notice(&format!(
+        "warning: {node} is short of space, so the pods of {} are down for the whole copy ({error:#})",
+        transfer.volume.claim()
+    ));
+    Ok(())
+}
+
+fn replicate(site: &Site<'_>, group: &[Transfer]) -> Result<Vec<Replica>> {
     let mut replicas = Vec::new();
     for transfer in group.iter().filter(|it| it.volume.has_snapshots()) {
         ensure!(!site.is_skipped(&transfer.to), "{} is skipped", transfer.to);
@@ -128,7 +154,10 @@ fn stage<'a>(
             transfer.size(),
         ),
         (Origin::Worker, Some(mut replica)) => {
-            replica.update(site, transfer)?;
+            if let Err(error) = replica.update(site, transfer) {
+                do_without_snapshots(site, transfer, error)?;
+                return stage(site, transfer, None);
+            }
             (replica.progress.copy, replica.size)
         }
         (Origin::Worker, None) => {
@@ -337,33 +366,34 @@ impl<'a> Restore<'a> {
         (snapshot, digest): (&str, &str),
         bytes: u64,
     ) -> Result<()> {
-        let what = format!("restoring {}", self.entry.source.claim);
-        let progress = self.site.progress(host, &what, bytes);
-        let mut is_unreadable = false;
-        let result = self.site.import(host, job, |output| {
-            stream::send(output, Some(digest), |output| {
-                let mut is_copied = false;
-                let read = self.restic.read(self.entry, snapshot, |it| {
-                    stream::copy(it, output, progress).map(|_| is_copied = true)
-                });
-                is_unreadable = read.is_err() && is_copied;
-                read
-            })
-        });
-        let repair = || {
-            points::repair(
-                self.backup,
-                Self::new(self.site, self.backup, self.entry)?.restic,
-            )
-        };
-        // If this fails, the next backup repairs it.
-        if is_unreadable && repair().unwrap_or(false) {
-            bail!(Error::Invalid(format!(
-                "the backup of {} as of {} cannot be read, and the damaged restore points are now removed: use one that is left",
-                self.entry.source.claim, self.entry.taken
-            )));
+        let Self { site, entry, .. } = self;
+        let what = format!("restoring {}", entry.source.claim);
+        for delay in READ_DELAY_SECONDS {
+            site.environment.clock.sleep(Duration::from_secs(delay));
+            let mut progress = site.progress(host, &what, bytes);
+            let mut cause = None;
+            let result = site.import(host, job, |output| {
+                stream::send(output, Some(digest), |output| {
+                    let copy = |input: &mut dyn Read| {
+                        stream::copy(input, &mut *output, &mut progress).map(drop)
+                    };
+                    points::read(&self.restic, self.backup, entry, snapshot, copy).inspect_err(
+                        |error| cause = error.downcast_ref().map(UnreadableBackup::to_string),
+                    )
+                })
+            });
+            site.environment.cancel.check()?;
+            let Some(error) = cause else { return result };
+            tracing::warn!(cluster = site.spec.name, error, "cannot read a backup");
+            site.environment.notice(&format!(
+                "warning: cannot read the backup of {}: {error}",
+                entry.source.claim
+            ));
         }
-        result
+        bail!(Error::Invalid(format!(
+            "the backup of {} as of {} cannot be read, so its volume and all backups are unchanged: try again later, or choose another restore point",
+            entry.source.claim, entry.taken
+        )))
     }
 }
 

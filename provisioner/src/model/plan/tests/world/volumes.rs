@@ -147,6 +147,7 @@ impl World {
                 .insert(host.clone(), self.storage.inventory(host));
         }
         let entry = |volume: &Volume| Entry {
+            generation: 0,
             source: Source::of(volume),
             taken: "1970-01-01T00:00:00Z".to_owned(),
             snapshot: String::new(),

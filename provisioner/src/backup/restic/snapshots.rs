@@ -1,0 +1,187 @@
+//! The restic commands behind [`SnapshotStore`].
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use deletion::Deletion;
+use serde::Deserialize;
+
+use super::{NO_REPOSITORY, Restic, output, summary};
+use crate::backup::store::{DataPart, SnapshotStore, Stored};
+use crate::host::remote::Pipe;
+
+/// The one file of a snapshot: a tar archive, or a stream of `btrfs send`.
+const ARCHIVE: &str = "/volume.tar";
+const STREAM: &str = "/volume.btrfs";
+/// `restic prune` reports the number of snapshots in its fourth line, and writes fifteen before it deletes anything.
+const MAX_LINES_BEFORE_COUNT: usize = 8;
+
+impl SnapshotStore for Restic {
+    fn generation(&self, number: u32) -> Box<dyn SnapshotStore> {
+        Box::new(self.with_generation(number))
+    }
+
+    fn location(&self) -> String {
+        self.path().display().to_string()
+    }
+
+    fn create(&self) -> Result<()> {
+        self.run(&["init"]).map(drop)
+    }
+
+    fn snapshots(&self) -> Result<Option<BTreeSet<String>>> {
+        let mut pipe = self.start_briefly(&["list", "snapshots", "--no-lock"])?;
+        match output(&mut pipe) {
+            Err(_) if pipe.exit_code()? == Some(NO_REPOSITORY) => Ok(None),
+            result => {
+                let listed = self.finish_briefly(pipe, result)?;
+                Ok(Some(listed.lines().map(str::to_owned).collect()))
+            }
+        }
+    }
+
+    fn check(&self, part: Option<DataPart>) -> Result<()> {
+        let subset =
+            part.map(|DataPart { number, count }| format!("--read-data-subset={number}/{count}"));
+        let arguments = ["check", "--no-lock"].into_iter().chain(subset.as_deref());
+        let mut pipe = self.start(&Vec::from_iter(arguments))?;
+        pipe.allow(self.quota);
+        let result = output(&mut pipe).map(drop);
+        // restic's log ends with the advice to repair, which deletes whatever cannot be read at that moment.
+        pipe.finish(result).or_else(|error| {
+            self.cancel.check()?;
+            tracing::debug!(error = format!("{error:#}"), "restic check failed");
+            anyhow::bail!("`restic check` fails for {}", self.location())
+        })
+    }
+
+    fn size(&self, snapshots: &BTreeSet<&str>) -> Result<u64> {
+        #[derive(Deserialize)]
+        struct Stats {
+            total_size: u64,
+        }
+        if snapshots.is_empty() {
+            return Ok(0);
+        }
+        let mut arguments = vec!["stats", "--no-lock", "--json", "--mode=raw-data"];
+        arguments.extend(snapshots.iter().map(|id| short(id)));
+        Ok(summary::<Stats>(&self.run(&arguments)?)?.total_size)
+    }
+
+    fn pack_bytes(&self) -> Option<u64> {
+        let directories = fs::read_dir(self.path().join("data"))
+            .ok()
+            .filter(|_| self.s3.is_none())?;
+        let packs = directories
+            .flatten()
+            .flat_map(|it| fs::read_dir(it.path()))
+            .flatten();
+        Some(
+            packs
+                .filter_map(|it| Some(it.ok()?.metadata().ok()?.len()))
+                .sum(),
+        )
+    }
+
+    fn write(
+        &self,
+        tag: &str,
+        is_stream: bool,
+        produce: &mut dyn FnMut(&mut dyn Write) -> Result<()>,
+    ) -> Result<Stored> {
+        let mut pipe = self.start(&[
+            "backup",
+            "--json",
+            "--force",
+            "--stdin",
+            "--stdin-filename",
+            file(is_stream),
+            &format!("--tag={tag}"),
+        ])?;
+        let result = produce(&mut pipe).and_then(|()| summary(&output(&mut pipe)?));
+        pipe.finish(result)
+    }
+
+    fn read(
+        &self,
+        snapshot: &str,
+        is_stream: bool,
+        consume: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
+    ) -> Result<()> {
+        let mut pipe = self.start(&["dump", "--no-lock", "--", snapshot, file(is_stream)])?;
+        consume(&mut pipe)?;
+        let result = output(&mut pipe).map(drop);
+        pipe.finish(result)
+    }
+
+    /// `restic prune` deletes the data of every snapshot that its own listing lacks (restic issue 1688), and has no option against
+    /// that. It is therefore held at the line with its count, and killed if that is wrong.
+    fn prune(&self, obsolete: &BTreeSet<String>, remaining: usize, _: &Deletion) -> Result<()> {
+        // This removes only stale locks, as a killed run leaves them.
+        self.run(&["unlock"])?;
+        if !obsolete.is_empty() {
+            let mut arguments = vec!["forget"];
+            arguments.extend(obsolete.iter().map(|id| short(id)));
+            self.run(&arguments)?;
+        }
+        let command = self.command(Command::new(&self.binary), &["--quiet=false", "prune"])?;
+        let mut pipe = Pipe::start_in_lockstep(command, &self.cancel)?;
+        // A prune may rewrite much of the repository.
+        pipe.allow(self.quota / 10);
+        let mut report = BufReader::new(&mut pipe);
+        let result = check_count(&mut report, remaining)
+            .and_then(|()| Ok(io::copy(&mut report, &mut io::sink())?))
+            .and_then(|_| output(&mut pipe).map(drop));
+        pipe.finish(result)
+    }
+
+    fn destroy(&self, deletion: &Deletion) -> Result<()> {
+        if self.s3.is_none() {
+            return Ok(deletion.remove_directory(self.path())?);
+        }
+        self.snapshots()?
+            .map_or(Ok(()), |all| self.prune(&all, 0, deletion))
+    }
+}
+
+/// Reads the report of `restic prune` up to the number of snapshots, and no further.
+fn check_count(report: impl BufRead, expected: usize) -> Result<()> {
+    let count_in = |line: String| {
+        let rest = line.strip_prefix("finding data that is still in use for ")?;
+        rest.split(' ').next()?.parse::<usize>().ok()
+    };
+    let lines = report.lines().map_while(Result::ok);
+    let listed = lines.take(MAX_LINES_BEFORE_COUNT).find_map(count_in);
+    let listed =
+        listed.context("`restic prune` did not report its snapshots, so no data was deleted")?;
+    ensure!(
+        listed == expected,
+        "the store lists {listed} snapshots in place of {expected}, so no data was deleted: check the store"
+    );
+    Ok(())
+}
+
+fn file(is_stream: bool) -> &'static str {
+    if is_stream { STREAM } else { ARCHIVE }
+}
+
+/// A unique prefix of an ID. The IDs of 500 volumes' snapshots then fit on a command line.
+fn short(snapshot: &str) -> &str {
+    snapshot.get(..12).unwrap_or(snapshot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prune_continues_only_after_it_has_reported_the_expected_snapshots() {
+        let report = "loading indexes...\nfinding data that is still in use for 12 snapshots\n";
+        assert!(check_count(report.as_bytes(), 12).is_ok());
+        assert!(check_count(report.as_bytes(), 13).is_err());
+        assert!(check_count(("other\n".repeat(8) + report).as_bytes(), 12).is_err());
+    }
+}

@@ -1,0 +1,238 @@
+//! When the record of a backup or a restore point expires. Pure.
+//!
+//! A restore point expires only once it is both old and outnumbered. Its age protects it from extra backups, and the count
+//! protects it from a clock that jumps. Age is measured up to the newest backup, so nothing expires while backups fail.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::chain::ANCHOR_EVERY;
+use crate::backup::destination::KEPT;
+use crate::model::catalog::Catalog;
+
+pub(super) const DAY_SECONDS: u64 = 86_400;
+pub(super) const WEEK_SECONDS: u64 = 7 * DAY_SECONDS;
+
+/// How long the data of a backup's volumes is kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Retention {
+    /// Until the operator deletes its record.
+    Manual,
+    /// While this file is beside the directory.
+    WithFile(PathBuf),
+    /// While it is among the newest seven.
+    Newest,
+    /// A restore point: for a day, and while it is among the newest 96.
+    Point,
+    /// A restore point that outlasts its neighbours: for a week, and while it is among the newest 28 of these.
+    Anchor,
+}
+
+/// Marks a record that has only some of the cluster's volumes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Label {
+    /// It stays until its owner deletes it.
+    Named(String),
+    /// It has the data that a restore replaced.
+    Undo,
+}
+
+/// One backup or restore point.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record {
+    pub retention: Retention,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<Label>,
+    /// When it was added, in seconds since 1970. Records of 0.2.0 have that only in their file names.
+    #[serde(default)]
+    pub created: u64,
+    #[serde(flatten)]
+    pub catalog: Catalog,
+    /// The repository's size with this backup. Records of 0.2.0 have none.
+    pub stored_bytes: Option<u64>,
+    #[serde(skip)]
+    pub file: PathBuf,
+}
+
+/// The numbers of restore points that stay whatever their age.
+#[derive(Clone, Copy)]
+pub(super) struct MinimumCounts {
+    pub points: usize,
+    pub anchors: usize,
+    /// Every so many restore points, one is an anchor.
+    pub anchor_every: usize,
+}
+
+impl Default for MinimumCounts {
+    /// With a restore point every 15 minutes, these cover a day and a week.
+    fn default() -> Self {
+        Self {
+            points: 96,
+            anchors: 28,
+            anchor_every: ANCHOR_EVERY,
+        }
+    }
+}
+
+impl Record {
+    pub(super) fn is_point(&self) -> bool {
+        matches!(self.retention, Retention::Point | Retention::Anchor)
+    }
+
+    /// Whether it has all volumes that the cluster had.
+    pub(super) fn is_complete(&self) -> bool {
+        self.label.is_none()
+    }
+
+    pub(super) fn is_undo(&self) -> bool {
+        self.label == Some(Label::Undo)
+    }
+
+    pub(super) fn name(&self) -> Option<&str> {
+        match &self.label {
+            Some(Label::Named(name)) => Some(name),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_of_last_day(&self, now: u64) -> bool {
+        now.saturating_sub(self.created) < DAY_SECONDS
+    }
+}
+
+/// The positions of the records that have expired, in ascending order. `records`: newest first.
+pub(super) fn expired(
+    records: &[Record],
+    counts: MinimumCounts,
+    now: u64,
+    has_file: impl Fn(&Path) -> bool,
+) -> Vec<usize> {
+    let Some(newest) = records.iter().find(|record| record.is_complete()) else {
+        return Vec::new();
+    };
+    let mut expired = Vec::new();
+    let mut backups = 0;
+    let mut points = 0;
+    let mut anchors = 0;
+    for (position, record) in records.iter().enumerate() {
+        let age = now.min(newest.created).saturating_sub(record.created);
+        // No restore point follows the last volume, so only the backups can outnumber its points.
+        let is_abandoned = backups >= KEPT && newest.catalog.volumes.is_empty();
+        let is_retained = match &record.retention {
+            Retention::Manual => true,
+            Retention::WithFile(name) => has_file(name),
+            Retention::Newest => backups < KEPT,
+            // A cluster without restore points has only backups to outnumber it.
+            Retention::Point if record.is_undo() => {
+                age < DAY_SECONDS || (points < counts.points && backups < KEPT)
+            }
+            Retention::Point => age < DAY_SECONDS || (points < counts.points && !is_abandoned),
+            Retention::Anchor => age < WEEK_SECONDS || (anchors < counts.anchors && !is_abandoned),
+        };
+        if !is_retained {
+            expired.push(position);
+        } else if record.is_complete() {
+            backups += usize::from(!record.is_point());
+            points += usize::from(record.is_point());
+            anchors += usize::from(record.retention == Retention::Anchor);
+        }
+    }
+    expired
+}
+
+/// The retention of the next restore point.
+pub(super) fn of_next_point(records: &[Record], counts: MinimumCounts) -> Retention {
+    let points = records
+        .iter()
+        .filter(|record| record.is_point() && record.is_complete());
+    let since_anchor = points
+        .take_while(|record| record.retention == Retention::Point)
+        .count();
+    match since_anchor + 1 < counts.anchor_every {
+        true => Retention::Point,
+        false => Retention::Anchor,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: u64 = 900;
+    const END: u64 = 8 * DAY_SECONDS;
+
+    fn add(records: &mut Vec<Record>, retention: Retention, now: u64) {
+        let record = Record {
+            retention,
+            label: None,
+            created: now,
+            catalog: Catalog::default(),
+            stored_bytes: None,
+            file: PathBuf::new(),
+        };
+        records.insert(0, record);
+        for position in expired(records, MinimumCounts::default(), now, |_| true)
+            .into_iter()
+            .rev()
+        {
+            records.remove(position);
+        }
+    }
+
+    fn add_point(records: &mut Vec<Record>, now: u64) {
+        add(
+            records,
+            of_next_point(records, MinimumCounts::default()),
+            now,
+        );
+    }
+
+    fn eight_days() -> Vec<Record> {
+        let mut records = Vec::new();
+        (1..=END / INTERVAL).for_each(|number| add_point(&mut records, number * INTERVAL));
+        records
+    }
+
+    #[test]
+    fn restore_points_cover_a_day_and_their_anchors_a_week() {
+        let ages = Vec::from_iter(
+            eight_days()
+                .iter()
+                .map(|record| (END - record.created) / INTERVAL),
+        );
+        assert_eq!(
+            ages,
+            Vec::from_iter((0..96).chain((96..7 * 96).step_by(24)))
+        );
+    }
+
+    #[test]
+    fn extra_backups_shorten_neither_the_day_nor_the_week() {
+        let mut records = eight_days();
+        let before = records.len();
+        (1..=800).for_each(|second| add_point(&mut records, END + second));
+        assert_eq!(records.len(), before + 800);
+    }
+
+    #[test]
+    fn neither_a_long_outage_nor_a_jump_of_the_clock_empties_the_history() {
+        let mut records = eight_days();
+        let before = records.len();
+        add_point(&mut records, 100 * END);
+        assert_eq!(records.len(), before);
+    }
+
+    #[test]
+    fn the_points_of_the_last_volume_expire_with_the_backups() {
+        let mut records = Vec::new();
+        add(&mut records, Retention::Anchor, 0);
+        for day in 1..=7 {
+            assert!(records.iter().any(Record::is_point));
+            add(&mut records, Retention::Newest, day * DAY_SECONDS);
+        }
+        assert!(!records.iter().any(Record::is_point));
+    }
+}
