@@ -9,7 +9,7 @@ import { counted } from "./text.js";
 /** @typedef {import("./types").Context} Context */
 
 /** Parameters that have dialogs of their own. */
-const ELSEWHERE = ["domains", "back_up_volumes", "restore_volumes", "backup"];
+const ELSEWHERE = ["domains", "back_up_volumes", "restore_volumes", "backup", "restore_point", "delete_restore_point", "partial_restore", "without_undo"];
 
 /**
  * @param {Context} context
@@ -140,8 +140,25 @@ export function removeDomain(context, domain) {
 
 /** @param {Context} context */
 export function backUp(context) {
-  const submit = () => change(context, "PATCH", "", { parameters: { back_up_volumes: true } });
-  dialog("Back up the volumes", { body: [paragraph("This adds a restore point of all volumes.")], action: "Back up", submit });
+  const name = input({ name: "restore_point" });
+  const submit = () => change(context, "PATCH", "", { parameters: { back_up_volumes: true, restore_point: name.value.trim() || undefined } });
+  const hint = "Optional. A named restore point stays until you delete it, and counts against your quota";
+  dialog("Back up the volumes", { body: [paragraph("This adds a restore point of all volumes."), field("Name", name, hint)], action: "Back up", submit });
+}
+
+/**
+ * @param {Context} context
+ * @param {string} name
+ */
+export function deleteRestorePoint(context, name) {
+  const submit = () => change(context, "PATCH", "", { parameters: { delete_restore_point: name } });
+  dialog(`Delete ${name}`, { body: [paragraph("This restore point is then kept only as long as an unnamed one.")], action: "Delete", isDestructive: true, submit });
+}
+
+/** @param {import("./types").RestorePoint} point */
+function pointLabel({ time, bytes, names, undo, unreadable }) {
+  const parts = [time.replace("T", " ").replace("Z", " UTC"), `${Math.ceil(bytes / 2 ** 20)} MiB`, ...names, undo && "undo point", unreadable && "unreadable"];
+  return parts.filter(Boolean).join(" · ");
 }
 
 /**
@@ -149,14 +166,25 @@ export function backUp(context) {
  * @param {import("./types").Volume} volume
  */
 export function restore(context, { claim, restore_points }) {
-  const time = select("backup", restore_points.map((it) => [it.time, `${it.time.replace("T", " ").replace("Z", " UTC")} · ${Math.ceil(it.bytes / 2 ** 20)} MiB`]));
+  const ordinary = restore_points.find((it) => !it.undo && !it.unreadable);
+  const time = select("backup", restore_points.map((it) => [it.time, pointLabel(it)]), ordinary?.time);
   const copy = input({ name: "as" });
-  const submit = () => {
-    const parameters = { restore_volumes: [{ claim, as: copy.value.trim() || undefined }], backup: time.value };
-    return change(context, "PATCH", "", { parameters });
+  const undo = select("without_undo", [["", "Keep it for a day, in an undo point"], ["true", "Delete it"]]);
+  const effect = h("p", { role: "status" });
+  const group = () => [claim, ...(restore_points.find((it) => it.time === time.value)?.captured_with ?? [])];
+  const explain = () => {
+    undo.disabled = copy.value.trim() !== "";
+    effect.textContent = undo.disabled ? `${claim} stays as it is.` : `This replaces the data of ${group().join(" and ")}, and restarts the pods that use it.`;
   };
-  const hint = "If you leave it empty, the claim's own data is replaced and its pods restart. A restore point is taken first";
-  dialog(`Restore ${claim}`, { body: [field("Restore point", time), field("Name of a new claim", copy, hint)], action: "Restore", isDestructive: true, submit });
+  for (const control of [time, copy]) control.addEventListener("input", explain);
+  explain();
+  const submit = () => {
+    const name = copy.value.trim();
+    const claims = name ? [{ claim, as: name }] : group().map((it) => ({ claim: it }));
+    return change(context, "PATCH", "", { parameters: { restore_volumes: claims, backup: time.value, without_undo: undo.value !== "" } });
+  };
+  const body = [field("Restore point", time), field("Name of a new claim", copy, "If you leave it empty, the claim's own data is replaced"), field("Replaced data", undo), effect];
+  dialog(`Restore ${claim}`, { body, action: "Restore", isDestructive: true, submit });
 }
 
 /** @param {Context} context */

@@ -117,7 +117,7 @@ export function clusterPage(account, name) {
     [slowKey, slowAt] = [key, Date.now()];
     await Promise.all([
       load(parts.traffic, "Traffic", `/traffic?range=${range}`, trafficSection),
-      load(parts.volumes, "Volumes", "/volumes", (it) => sections.volumes(context, it.volumes)),
+      load(parts.volumes, "Volumes", "/volumes", (it) => sections.volumes(context, it.volumes, it.stale)),
       load(parts.credentials, "Credentials", "/credentials", (it) => sections.credentials(context, it.credentials)),
     ]);
   };

@@ -93,16 +93,23 @@ export function domains(context) {
 /**
  * @param {Context} context
  * @param {import("./types").Volume[]} list
+ * @param {boolean} isStale Whether a check is due that may find more.
  */
-export function volumes(context, list) {
+export function volumes(context, list, isStale) {
+  const named = new Map(list.flatMap((it) => it.restore_points).flatMap((point) => point.names.map((name) => [name, point.time])));
+  const namedRows = [...named].map(([name, time]) => {
+    const remove = canChange(context) && button("Delete", () => actions.deleteRestorePoint(context, name), { of: name });
+    return [name, moment(time), h("div", { class: "row" }, remove)];
+  });
   const rows = list.map((it) => {
     const [newest] = it.restore_points;
     const restore = newest && canChange(context) && button("Restore", () => actions.restore(context, it), { of: it.claim });
     return [it.claim, it.node ?? "None", newest ? `${it.restore_points.length}, the newest from ${moment(newest.time)}` : "None", h("div", { class: "row" }, restore)];
   });
   return [
-    title("Volumes", list.length > 0 && canChange(context) && button("Back up now", () => actions.backUp(context))),
-    tableOr(["Claim", "Node", "Restore points", "Actions"], rows, "No volumes. A PersistentVolumeClaim gets one."),
+    title("Volumes", canChange(context) && button("Back up now", () => actions.backUp(context))),
+    tableOr(["Claim", "Node", "Restore points", "Actions"], rows, isStale ? "Looking for volumes…" : "No volumes. A PersistentVolumeClaim gets one."),
+    named.size > 0 && table(["Named restore point", "Time", "Actions"], namedRows),
   ];
 }
 

@@ -46,7 +46,8 @@ export interface Cluster extends Summary {
   undelete_seconds: number;
 }
 
-export interface Volume { claim: string; node: string | null; restore_points: { time: string; bytes: number }[] }
+export interface RestorePoint { time: string; bytes: number; names: string[]; undo: boolean; unreadable: boolean; captured_with: string[] }
+export interface Volume { claim: string; node: string | null; restore_points: RestorePoint[] }
 export interface Credential { name: string; role: string; namespace: string | null; state: string; created_by: string | null; expires: string | null }
 export interface Token { server: string; certificate_authority_data: string | null }
 
