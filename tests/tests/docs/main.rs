@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
 mod compatibility;
+mod deletions;
 mod manual;
 mod quick_start;
 mod references;

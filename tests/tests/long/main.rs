@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod backup_store;
 mod boots;
 mod broker;
 mod broker_kills;

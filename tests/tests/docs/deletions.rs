@@ -1,0 +1,69 @@
+//! The code that handles volumes and backups deletes them only through the crate `deletion`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const DIRECTORIES: [&str; 8] = [
+    "crates/agent/src/storage",
+    "crates/broker/src/replication",
+    "crates/broker/src/storage",
+    "crates/broker/src/tasks",
+    "provisioner/src/backup",
+    "provisioner/src/operations/restore",
+    "provisioner/src/phases/volumes",
+    "provisioner/src/service",
+];
+const DESTRUCTIVE: [&str; 10] = [
+    "::remove_file",
+    "::remove_dir_all",
+    "::remove_directory",
+    "\"rm\"",
+    "\"delete\"",
+    "\"forget\"",
+    "\"prune\"",
+    "\"--prune\"",
+    "\"repair\"",
+    "\"rewrite\"",
+];
+
+/// The number of such calls in each file, and why they need no decision of their own.
+#[rustfmt::skip]
+const KNOWN: [(&str, usize, &str); 11] = [
+    ("crates/agent/src/storage/container.rs", 5, "markers, and the command after a decision"),
+    ("crates/agent/src/storage/controller/fence.rs", 1, "a marker"),
+    ("crates/agent/src/storage/disk.rs", 2, "markers"),
+    ("crates/agent/src/storage/receive.rs", 1, "a stream in transit"),
+    ("crates/broker/src/storage/backups.rs", 2, "for the files in transit of this file and the next"),
+    ("crates/broker/src/storage/mirror.rs", 6, "files in transit, and hard links"),
+    ("provisioner/src/backup/kept.rs", 2, "a file in transit, and the command after a decision"),
+    ("provisioner/src/backup/platform.rs", 1, "files in transit"),
+    ("provisioner/src/backup/restic/snapshots.rs", 2, "the commands that take a decision"),
+    ("provisioner/src/backup/take.rs", 2, "a snapshot in transit"),
+    ("provisioner/src/backup/volumes/index.rs", 1, "markers"),
+];
+
+#[test]
+fn no_new_deletion_bypasses_the_decision() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let mut pending = Vec::from(DIRECTORIES.map(PathBuf::from));
+    let mut found = BTreeMap::new();
+    while let Some(path) = pending.pop() {
+        if let Ok(entries) = fs::read_dir(root.join(&path)) {
+            pending.extend(entries.map(|entry| path.join(entry.unwrap().file_name())));
+            continue;
+        }
+        let text = fs::read_to_string(root.join(&path)).unwrap();
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let count: usize = DESTRUCTIVE
+            .iter()
+            .map(|call| code.matches(call).count())
+            .sum();
+        found.extend((count > 0).then_some((path, count)));
+    }
+    let known = BTreeMap::from(KNOWN.map(|(path, count, _)| (PathBuf::from(path), count)));
+    assert_eq!(
+        found, known,
+        "use `Deletion::decide`, or explain the call here"
+    );
+}
