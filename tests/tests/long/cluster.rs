@@ -153,6 +153,23 @@ mod volumes {
     }
 }
 
+mod restores {
+    use super::*;
+    use crate::operations::{restores, snapshots};
+
+    #[rustfmt::skip]
+    const OPERATIONS: &[(&str, Operation)] = &[
+        ("restores are undone, and a disk fills up", restores::undo_name_and_crowd),
+        VERIFY,
+    ];
+
+    #[test]
+    fn neither_a_restore_nor_a_full_disk_loses_data() {
+        let bundle = Bundle::current().unwrap();
+        run("restores", &bundle, &[snapshots::SETTINGS], OPERATIONS);
+    }
+}
+
 mod snapshots {
     use super::*;
     use crate::operations::snapshots;

@@ -14,6 +14,7 @@ pub(crate) mod mutual_tls;
 pub(crate) mod network_policy;
 pub(crate) mod patches;
 pub(crate) mod repairs;
+pub(crate) mod restores;
 pub(crate) mod snapshots;
 pub(crate) mod verify;
 pub(crate) mod volumes;

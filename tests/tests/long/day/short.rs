@@ -26,7 +26,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     release::CLIENT_UPGRADE,
     ("the isolation is checked", check_isolation),
     ("Kubernetes is upgraded", upgrade),
-    ("a volume is backed up", back_up_again),
+    ("a restore by mistake is undone", undo_a_restore),
     ("a volume moves", move_volume),
     ("the replaced host scans", scan),
 ];
@@ -146,16 +146,42 @@ fn back_up(day: &mut Day) -> Result<()> {
     day.database.check("the backup")
 }
 
-/// This build adds to the repository that the last release has created.
-fn back_up_again(day: &mut Day) -> Result<()> {
+/// This build adds to the repository that the last release has created. Its restore point lacks the table of orders, so every row
+/// that the client sees committed is in the data that the restore replaces.
+fn undo_a_restore(day: &mut Day) -> Result<()> {
+    let owner = &day.shops[ACME].owner;
+    let sql = |statement: &str| owner.in_pod("db-0", &format!("psql -Atc \"{statement}\""));
     let before = restore_points(&day.platform)?;
-    back_up(day)?;
+    sql("alter table orders rename to drafts")?;
+    day.user
+        .shell("gatehouse volume backup acme --name before-launch")
+        .succeed()?;
+    sql("alter table drafts rename to orders")?;
     let after = restore_points(&day.platform)?;
     ensure!(
-        after.len() >= 2 && after.last() > before.last(),
+        after.len() > before.len() && after.starts_with(&before),
         "the restore points were {before:?}, and are {after:?}"
     );
-    Ok(())
+
+    let mistake = format!("gatehouse volume restore acme {CLAIM} --point before-launch --yes 2>&1");
+    let output = day
+        .database
+        .writing(|| day.user.shell(&mistake).succeed())?;
+    ensure!(
+        sql("select to_regclass('orders') is null")? == "t",
+        "nothing was restored: {output}"
+    );
+    let undo = output
+        .lines()
+        .find_map(|line| line.strip_prefix("To undo this within a day: "));
+    let undo =
+        undo.with_context(|| format!("the restore does not say how to undo it: {output}"))?;
+    day.user
+        .shell(&format!(
+            "{undo} --yes && gatehouse volume delete-point acme before-launch --yes"
+        ))
+        .succeed()?;
+    day.database.check("the undo")
 }
 
 /// Restores the oldest point into a new claim, and starts a second database on it.

@@ -15,9 +15,9 @@ use crate::{provision, shell};
 
 pub(crate) const SETTINGS: &str = "volume_backups: {quota: 10GiB}\n";
 
-const BACK_UP: &str = "backup create --recipients backup.pub --directory backups";
-const POINT: &str = "volume backup --directory backups";
-const STORAGE: &str = "/var/lib/gatehouse-storage";
+pub(super) const BACK_UP: &str = "backup create --recipients backup.pub --directory backups";
+pub(super) const POINT: &str = "volume backup --directory backups";
+pub(super) const STORAGE: &str = "/var/lib/gatehouse-storage";
 
 /// The database has two claims, runs on w2, and is intact after each restore.
 pub(crate) fn restore_a_database_twenty_times(cluster: &mut SharedCluster) {
@@ -37,6 +37,16 @@ pub(crate) fn restore_a_database_twenty_times(cluster: &mut SharedCluster) {
     cluster.inside("db", "pgbench -iq");
     provision(&cluster.site, BACK_UP, 0);
 
+    let alone = provision(
+        &cluster.site,
+        &cluster.restore_command("--claim default/data-db-0"),
+        1,
+    );
+    assert!(
+        alone.contains("captured together with default/wal-db-0"),
+        "{alone}"
+    );
+
     let mut seen = Vec::new();
     for _ in 0..5 {
         cluster.inside(
@@ -48,7 +58,7 @@ pub(crate) fn restore_a_database_twenty_times(cluster: &mut SharedCluster) {
         }
         for time in cluster.points("data-db-0").iter().rev().take(4) {
             cluster.restore(&format!(
-                "--claim default/data-db-0 --claim default/wal-db-0 --at {time}"
+                "--claim default/data-db-0 --claim default/wal-db-0 --at {time} --without-undo"
             ));
             let sums = cluster.inside("db", SUMS);
             let sums = Vec::from_iter(sums.lines().map(str::to_owned));
@@ -89,7 +99,7 @@ pub(crate) fn fill_damage_and_move(cluster: &mut SharedCluster) {
     checks.run(|| a_full_worker_gives_up_snapshots_and_no_data(cluster));
     checks.run(|| a_frozen_and_a_read_only_volume_recover(cluster));
     checks.run(|| an_earlier_point_is_restored_beside_the_original(cluster));
-    checks.run(|| a_damaged_point_gives_way_to_the_one_before(cluster));
+    checks.run(|| damage_deletes_nothing_and_starts_a_new_repository(cluster));
     checks.run(|| a_damaged_file_system_is_not_backed_up(cluster));
     checks.run(|| the_quota_spares_the_data_that_a_restore_replaced(cluster));
     checks.run(|| a_move_resumes_while_the_pod_runs(cluster));
@@ -113,7 +123,7 @@ fn it_is_filled_emptied_and_filled_again(cluster: &SharedCluster) {
     assert_eq!(cluster.inside("a", "md5sum /data/fill"), sum);
 }
 
-fn a_damaged_point_gives_way_to_the_one_before(cluster: &SharedCluster) {
+fn damage_deletes_nothing_and_starts_a_new_repository(cluster: &SharedCluster) {
     const NEWEST_PACK: &str =
         "$(ls -S $(find . -path '*.volumes/*/data/*' -type f -newer before) | head -1)";
     let site = &cluster.site;
@@ -139,20 +149,24 @@ fn a_damaged_point_gives_way_to_the_one_before(cluster: &SharedCluster) {
         "dd if=/dev/zero of={NEWEST_PACK} bs=8 count=1 seek=1 conv=notrunc"
     ));
     let arguments = "--claim default/data-a-0 --newest-volumes --as rescued";
+    let files = || local("find backups/*.volumes/restic-???????????? -type f | sort");
+    let before = (files(), cluster.points("data-a-0"));
     let error = provision(site, &cluster.restore_command(arguments), 1);
-    assert!(
-        error.contains("damaged restore points are now removed"),
-        "{error}"
-    );
-    cluster.restore(arguments);
+    assert!(error.contains("cannot be read"), "{error}");
+    assert_eq!((files(), cluster.points("data-a-0")), before);
     cluster.kubectl("delete pvc rescued");
-    cluster.restore("--claim default/data-a-0 --newest-volumes");
+
+    assert!(add_point("one").contains("is damaged"));
+    let listed = provision(site, "volume restore-points --directory backups", 0);
+    assert_eq!(listed.matches("unreadable").count(), 1, "{listed}");
+    let intact = before.1.iter().nth_back(1).unwrap();
+    cluster.restore(&format!("--claim default/data-a-0 --at {intact}"));
     assert_eq!(cluster.inside("a", "cat /data/mark"), "intact");
 
-    assert!(add_point("one").contains("is repaired"));
-    assert!(!add_point("two").contains("is repaired"));
+    assert!(!add_point("two").contains("is damaged"));
     local(&format!("rm {NEWEST_PACK}"));
-    assert!(add_point("three").contains("is repaired"));
+    assert!(add_point("three").contains("is damaged"));
+    assert_eq!(files(), before.0);
 }
 
 fn a_damaged_file_system_is_not_backed_up(cluster: &SharedCluster) {
@@ -190,13 +204,15 @@ fn the_quota_spares_the_data_that_a_restore_replaced(cluster: &SharedCluster) {
     let first = last();
     cluster.inside("a", replace);
     provision(site, POINT, 0);
-    let undo = last();
-    cluster.restore(&format!("--claim default/data-a-0 --at {first}"));
+    let undo = cluster.undo_time_of(&format!("--claim default/data-a-0 --at {first}"));
     site.edit_cluster("quota: 10GiB", "quota: 300MiB").unwrap();
     provision(site, POINT, 0);
     let points = cluster.points("data-a-0");
     site.edit_cluster("quota: 300MiB", "quota: 10GiB").unwrap();
-    assert_eq!(points, [undo, last()]);
+    assert!(
+        points.ends_with(&[undo, last()]) && !points.contains(&first),
+        "{points:?}"
+    );
     provision(site, BACK_UP, 0);
 }
 
@@ -231,12 +247,15 @@ fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &SharedCluster) {
             .unwrap()
     };
     // Half of each extent is overwritten, which frees nothing.
-    cluster.inside("a", "for part in $(seq 0 2 3500); do dd if=/dev/urandom of=/data/fill bs=64k count=1 seek=$part conv=notrunc 2>/dev/null; done");
-    provision(site, POINT, 0);
+    for _ in 0..2 {
+        cluster.inside("a", "for part in $(seq 0 2 3500); do dd if=/dev/urandom of=/data/fill bs=64k count=1 seek=$part conv=notrunc 2>/dev/null; done");
+        provision(site, POINT, 0);
+    }
     let (before, sum) = (allocated(), cluster.inside("a", "md5sum /data/fill"));
-    assert!(before > 330, "{before}");
+    assert!(before > 930, "{before}");
     shell(site, "w1", &format!("fallocate -l 1400M {STORAGE}/logs"));
-    let freed = wait::until_true("the space to be freed", || allocated() <= 256);
+    // The volume and its headroom take 819 MiB.
+    let freed = wait::until_true("the space to be freed", || allocated() <= 840);
     shell(site, "w1", &format!("rm {STORAGE}/logs"));
     assert!(freed.is_ok(), "{} of {before} MiB are left", allocated());
     assert_eq!(
@@ -408,11 +427,17 @@ impl SharedCluster {
             .to_string()
     }
 
-    fn restore(&self, arguments: &str) {
+    pub(super) fn restore(&self, arguments: &str) {
         provision(&self.site, &self.restore_command(arguments), 0);
     }
 
-    fn restore_command(&self, arguments: &str) -> String {
+    /// Restores, and returns the time of the undo point.
+    pub(super) fn undo_time_of(&self, arguments: &str) -> String {
+        let output = provision(&self.site, &self.restore_command(arguments), 0);
+        output.split_once("restore it with --at ").unwrap().1[..20].to_owned()
+    }
+
+    pub(super) fn restore_command(&self, arguments: &str) -> String {
         format!(
             "restore {} --identity backup.key --yes {arguments}",
             self.backup()

@@ -208,17 +208,13 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &SharedCluster) {
         assert!(error.contains("default/data-a-0"), "{error}");
     }
     for (damage, code, text) in [
-        (":", 0, "was damaged and is repaired"),
+        (":", 0, "so backups now go to"),
         (
-            "rm $(ls -S damaged/*/data/*/* | head -1)",
+            "rm $(ls -S damaged/restic-*-1/data/*/* | head -1)",
             0,
-            "was damaged and is repaired",
+            "so backups now go to",
         ),
-        (
-            ": >damaged/backups/0.json",
-            0,
-            "was damaged and is repaired",
-        ),
+        (": >damaged/backups/0.json", 0, "so backups now go to"),
     ] {
         Tool::new("sh")
             .args(["-ec", damage])
