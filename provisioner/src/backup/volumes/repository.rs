@@ -43,7 +43,7 @@ pub(super) struct Repository {
     /// What the operator should know.
     pub warnings: Vec<String>,
     condition: Condition,
-    /// The snapshots that were read and verified since it was opened.
+    /// The snapshots of the current generation that were read and verified since it was opened or pruned.
     verified: BTreeSet<String>,
     /// Whether records may be deleted.
     expires: bool,
@@ -201,7 +201,9 @@ impl Repository {
     /// Checks the current generation, and starts the next one if it is damaged. After an error, the next backup checks again.
     pub(super) fn examine(&mut self, parts: &[DataPart]) -> Result<()> {
         self.condition.needs_survey |= self.index.is_suspect();
-        let needed = self.needed();
+        let mut needed = self.needed();
+        // The volumes that this backup has stored so far have no record yet.
+        needed.extend(self.verified.iter().map(String::as_str));
         if let Err(error) = self.store.inspect(&needed, parts) {
             let diagnosis =
                 store::diagnose(&*self.store, self.generation(), &needed).map_err(|_| error);
@@ -242,6 +244,7 @@ impl Repository {
         condition.pack_bytes = None;
         self.store = self.store.generation(successor);
         self.stored = 0;
+        self.verified.clear();
         self.save_condition()
     }
 
@@ -420,6 +423,7 @@ impl Repository {
         }
         self.stored = self.store.size(&needed)?;
         self.has_leftovers = false;
+        self.verified.clear();
         self.condition.pack_bytes = self.store.pack_bytes();
         match self
             .index

@@ -178,6 +178,11 @@ impl RealStore {
 #[cfg(test)]
 mod tests {
     #[test]
+    fn a_404_during_the_first_backup_does_not_create_the_repository_again() {
+        assert!(super::run(514..515).unwrap()["verified point"] > 0);
+    }
+
+    #[test]
     fn no_fault_of_the_store_and_no_kill_loses_a_restore_point() {
         let chosen = std::env::var("GATEHOUSE_SEED")
             .ok()

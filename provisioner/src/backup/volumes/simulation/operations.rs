@@ -246,10 +246,11 @@ impl Simulation {
                 .iter()
                 .filter(|entry| entry.taken_seconds() > start)
         };
-        self.promise(new(), start + lifetime, &PromiseKind::Ordinary);
         if let Some(name) = name {
             names::add(&self.backup.directory, &name, start, self.workers.now())?;
             self.promise(new(), u64::MAX, &PromiseKind::Named(name));
+        } else {
+            self.promise(new(), start + lifetime, &PromiseKind::Ordinary);
         }
         self.count("backup");
         outcomes
