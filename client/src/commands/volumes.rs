@@ -107,9 +107,9 @@ impl Account {
         let mut claims_by_time = BTreeMap::<_, Vec<&str>>::new();
         for (before, _) in &plan.0 {
             let after = volumes.iter().filter(|volume| volume.claim == before.claim);
-            let mut points = after.flat_map(|volume| &volume.restore_points);
-            // If an attempt was repeated, the oldest is the one with the original data.
-            if let Some(undo) = points.rfind(|point| {
+            let points = after.flat_map(|volume| &volume.restore_points);
+            // Each attempt that the broker has made may have added one.
+            for undo in points.filter(|point| {
                 point.undo
                     && before
                         .restore_points
