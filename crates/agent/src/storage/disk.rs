@@ -24,6 +24,8 @@ const KEEP_UNUSED: Duration = Duration::from_secs(7 * 86_400);
 /// Covers a snapshot, but not the copy of a volume.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Exists while a controller runs that maintains headroom. That of 0.2.0 would take it for waste, and delete the snapshots.
+pub(super) const HEADROOM_MARKER: &str = "/run/gatehouse-storage/headroom";
 /// The controller writes it when a container has used up its headroom.
 pub(super) const EXHAUSTED_MARKER: &str = "/run/gatehouse-storage/exhausted";
 

@@ -231,7 +231,9 @@ impl<'a> Source<'a> {
                     snapshot::owner(it) == Some(owner) && !is_needed(it)
                 });
                 ensure!(
-                    image.used.is_none() || disk::reserve_headroom(image)?.allows_snapshot(),
+                    image.used.is_none()
+                        || !std::fs::exists(disk::HEADROOM_MARKER)?
+                        || disk::reserve_headroom(image)?.allows_snapshot(),
                     "the volume's worker has no room for a snapshot: free some space, or move a volume"
                 );
                 // An increment would carry the freed blocks as zeros.
