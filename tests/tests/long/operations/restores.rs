@@ -8,7 +8,7 @@ use super::SharedCluster;
 use super::snapshots::{BACK_UP, POINT, STORAGE};
 use crate::{provision, shell};
 
-const OVERWRITE: &str = "dd if=/dev/urandom of=/data/table bs=1M count=50 conv=notrunc,fsync";
+const OVERWRITE: &str = "dd if=/dev/urandom of=/data/table bs=1M count=24 conv=notrunc,fsync";
 
 /// Needs the settings of `snapshots`.
 pub(crate) fn undo_name_and_crowd(cluster: &mut SharedCluster) {
@@ -102,7 +102,7 @@ fn a_volume_on_a_full_disk_is_written_backed_up_and_moved(cluster: &SharedCluste
     provision(site, POINT, 0);
     shell(site, "w1", &format!("cat /dev/zero >{STORAGE}/logs || :"));
     once(&format!(
-        "{OVERWRITE}; dd if=/dev/urandom of=/data/more bs=1M count=30 conv=fsync; {OVERWRITE}"
+        "{OVERWRITE}; dd if=/dev/urandom of=/data/more bs=1M count=56 conv=fsync; {OVERWRITE}"
     ));
     let output = provision(site, BACK_UP, 0);
     assert!(
