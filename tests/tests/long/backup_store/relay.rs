@@ -65,9 +65,9 @@ impl FaultyRelay {
         let mut request = read_head(&mut input)?;
         let mut body = Vec::new();
         input
-            .take(content_length(&request))
+            .take(content_length(&request).unwrap_or(0))
             .read_to_end(&mut body)?;
-        // The response then has no chunks, and ends with its connection.
+        // The response then has no chunks.
         request[0] = request[0].replace("HTTP/1.1", "HTTP/1.0");
         let [method, path, _] = Vec::from_iter(request[0].split(' '))[..] else {
             return Err(io::ErrorKind::InvalidData.into());
@@ -132,10 +132,16 @@ fn forward(head: &[String], body: &[u8]) -> io::Result<(Vec<String>, Vec<u8>)> {
     let mut server = TcpStream::connect((BUCKET.address, PORT))?;
     server.write_all(&message(head, body))?;
     let mut input = BufReader::new(&server);
-    let head = read_head(&mut input)?;
+    let mut response = read_head(&mut input)?;
+    // The server may keep its connection, but the relay does not.
+    response.retain(|line| !line.starts_with("Connection"));
     let mut body = Vec::new();
-    input.read_to_end(&mut body)?;
-    Ok((head, body))
+    if !head[0].starts_with("HEAD") && !response[0].contains(" 204 ") {
+        input
+            .take(content_length(&response).unwrap_or(u64::MAX))
+            .read_to_end(&mut body)?;
+    }
+    Ok((response, body))
 }
 
 fn read_head(input: &mut BufReader<&TcpStream>) -> io::Result<Vec<String>> {
@@ -152,11 +158,11 @@ fn read_head(input: &mut BufReader<&TcpStream>) -> io::Result<Vec<String>> {
     }
 }
 
-fn content_length(head: &[String]) -> u64 {
+fn content_length(head: &[String]) -> Option<u64> {
     let value = head
         .iter()
         .find_map(|line| line.strip_prefix("Content-Length: "));
-    value.map_or(0, |value| value.parse().unwrap())
+    value.map(|value| value.parse().unwrap())
 }
 
 fn message(head: &[String], body: &[u8]) -> Vec<u8> {
