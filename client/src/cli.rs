@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use serde_json::Value;
-use tenant_api::{parse_point_name, parse_point_time};
+use tenant_api::parse_point_name;
 use terminal::cli::Documents;
 
 /// Order and manage your Kubernetes clusters
@@ -249,7 +249,7 @@ pub(crate) struct VolumeRestore {
     #[arg(required = true, value_name = "NAMESPACE/NAME")]
     pub(crate) claims: Vec<String>,
     /// Use the newest restore point at or before this time, in UTC; an undo point needs its exact time [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = parse_point_time)]
+    #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
     /// Use the restore point with this name
     #[arg(long, value_name = "NAME", conflicts_with = "at", value_parser = parse_point_name)]

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, json};
-use tenant_api::{PointSelector, Update, Volumes};
+use tenant_api::{PointSelector, Update, Volumes, parse_point_time};
 
 use self::plan::RestorePlan;
 use super::Account;
@@ -54,9 +54,11 @@ impl Account {
             name.is_none() || claims.len() == 1,
             "--as takes one claim: restore each in its own command"
         );
+        let at = arguments.at.as_deref().map(parse_point_time).transpose();
+        let at = at.map_err(|advice| anyhow!("--at {advice}"))?;
         let named = arguments.point.clone().map(PointSelector::Named);
         let selector = named
-            .or(arguments.at.clone().map(PointSelector::At))
+            .or(at.map(PointSelector::At))
             .unwrap_or(PointSelector::Newest);
         let before: Volumes = self.get(&[&target.cluster, "volumes"])?;
         let plan = RestorePlan::new(
