@@ -25,6 +25,9 @@ pub(crate) trait SnapshotStore {
 
     fn create(&self) -> Result<()>;
 
+    /// Gives a store that has just failed some time to recover.
+    fn wait_for_recovery(&self) {}
+
     /// The IDs of the snapshots that the store lists, which may be too few. `None` if it finds no repository.
     fn snapshots(&self) -> Result<Option<BTreeSet<String>>>;
 
@@ -240,6 +243,8 @@ pub(super) fn diagnose(
     needed: &BTreeSet<&str>,
 ) -> Result<Diagnosis> {
     let successor = create_successor(store, current)?;
+    // A few seconds of errors are not worth a full backup.
+    store.wait_for_recovery();
     let Err(cause) = store.generation(current).inspect(needed, &[DataPart::ALL]) else {
         return Ok(Diagnosis::Readable);
     };

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use deletion::Deletion;
@@ -18,6 +20,8 @@ const ARCHIVE: &str = "/volume.tar";
 const STREAM: &str = "/volume.btrfs";
 /// `restic prune` reports the number of snapshots in its fourth line, and writes fifteen before it deletes anything.
 const MAX_LINES_BEFORE_COUNT: usize = 8;
+/// The time between a bucket's failed check and the one that confirms it.
+const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
 impl SnapshotStore for Restic {
     fn generation(&self, number: u32) -> Box<dyn SnapshotStore> {
@@ -30,6 +34,13 @@ impl SnapshotStore for Restic {
 
     fn create(&self) -> Result<()> {
         self.run(&["init"]).map(drop)
+    }
+
+    fn wait_for_recovery(&self) {
+        let start = Instant::now();
+        while self.s3.is_some() && start.elapsed() < RECOVERY_TIME && !self.cancel.is_cancelled() {
+            thread::sleep(Duration::from_millis(100));
+        }
     }
 
     fn snapshots(&self) -> Result<Option<BTreeSet<String>>> {

@@ -133,6 +133,7 @@ impl RealStore {
                     },
                 )?;
                 simulation.perform(Operation::Point, Mishap::throughout(fault))?;
+                simulation.perform(Operation::Recover, Mishap::default())?;
             }
             (0..10).try_for_each(|_| simulation.perform_any())?;
             for operation in [
