@@ -431,6 +431,7 @@ lint() {
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
     stage clippy quick_cargo clippy --locked --workspace --all-targets -- -D warnings
+    stage 'clippy of the long tests' quick_cargo clippy --locked --workspace --test long --test drills -- -D warnings
     # The programs themselves are for another target, and what they share with the daemon for both.
     stage 'clippy of ebpf' cargo clippy --locked --manifest-path ebpf/Cargo.toml --package gatehouse-ebpf-common \
         --target-dir "$target/ebpf" -- -D warnings

@@ -67,8 +67,9 @@ default_tier() {
     all=
     for each in $SUBJECTS; do subject "$each" && all="$all $needs"; done
     prepare "rustfmt nextest $all" --bins --examples --tests
-    export NEXTEST_PROFILE=all-subjects
-    run_tests 'not binary_id(=gatehouse-tests::long) and not binary_id(=gatehouse-tests::drills)' --no-fail-fast
+    # The tests that run in the background get a slot of their own.
+    export NEXTEST_PROFILE=all-subjects NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc) + 2))}"
+    run_tests 'all()' --no-fail-fast
     stage 'doc tests' cargo test --locked --quiet --doc
 }
 
