@@ -141,21 +141,22 @@ pub(super) fn plan_repairs(phase: Phase, view: &View<'_>, plan: &mut Plan) {
             volume.name().to_owned(),
             view.spec.hosts().any(|it| it.1.name == volume.node),
         );
-        let (what, reason, change) = if stays && volume.annotation(HELD).is_some() {
-            (
-                format!("resume {}", volume.claim()),
-                "its transfer was interrupted",
-                VolumeChange::Resume(name),
-            )
-        } else if !stays && volume.copy().is_some() && !volume.is_wanted() {
-            (
-                format!("delete the volume {name}"),
-                "its claim and its worker are gone",
-                VolumeChange::Forget(name),
-            )
-        } else {
-            continue;
-        };
+        let (what, reason, change) =
+            if stays && volume.annotation(HELD).is_some() && !volume.awaits_switch() {
+                (
+                    format!("resume {}", volume.claim()),
+                    "its transfer was interrupted",
+                    VolumeChange::Resume(name),
+                )
+            } else if !stays && volume.copy().is_some() && !volume.is_wanted() {
+                (
+                    format!("delete the volume {name}"),
+                    "its claim and its worker are gone",
+                    VolumeChange::Forget(name),
+                )
+            } else {
+                continue;
+            };
         plan.steps.push(
             Step::new(
                 phase,

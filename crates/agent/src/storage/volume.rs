@@ -29,6 +29,8 @@ pub const STATIC_NODE: &str = "gatehouse/node";
 pub const COPY: &str = "storage.gatehouse/copy";
 /// The annotation that keeps pods away during a move or a restore.
 pub const HELD: &str = "storage.gatehouse/held";
+/// The value of [`HELD`] while the volumes of one pod are switched to restored copies, one after the other.
+pub const HELD_FOR_SWITCH: &str = "switching";
 /// The annotation with the approximate number of bytes in use.
 pub const USED: &str = "storage.gatehouse/used-bytes";
 /// The annotation with the time of the newest backup.
@@ -287,6 +289,12 @@ impl Volume {
     #[must_use]
     pub fn has_snapshots(&self) -> bool {
         self.annotation(SNAPSHOTS) == Some("true")
+    }
+
+    /// Whether a restore was interrupted that may have replaced other volumes of its pod. Only a restore may release it.
+    #[must_use]
+    pub fn awaits_switch(&self) -> bool {
+        self.annotation(HELD) == Some(HELD_FOR_SWITCH)
     }
 
     /// One of its annotations.

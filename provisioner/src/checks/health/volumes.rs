@@ -156,6 +156,12 @@ impl Report {
                     format!("the image of {claim} is missing on {node}: check that worker's disk");
                 self.problems.push(Code::Volume.problem(what));
             }
+        } else if volume.awaits_switch() {
+            let what = format!(
+                "{claim} is stopped, because a restore of its pod's claims was interrupted: repeat that restore, or restore its undo point"
+            );
+            self.problems
+                .push(Code::Volume.problem(what).owned_by(Owner::Tenant));
         } else if volume.annotation(HELD).is_some() {
             let problem =
                 Code::Volume.problem(format!("{claim} is stopped by an unfinished transfer"));

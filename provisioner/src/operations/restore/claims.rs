@@ -150,13 +150,18 @@ pub(crate) fn restore_claims_with(
     if let Some(shortage) = placement.shortage() {
         return Err(no_room(&shortage));
     }
-    // A pod starts as soon as its deleted claim is back, so its other claims come first.
-    if !replaced
-        .iter()
-        .all(|transfer| is_done(transfer, options.requested))
-    {
-        messages.extend(restore(&site, &view, replaced, options.undo)?);
+    let mut unfinished = BTreeSet::new();
+    for transfer in replaced.iter().filter(|it| !is_done(it, options.requested)) {
+        let claim = transfer.volume.claim();
+        unfinished.extend(Placer::companions_in(
+            view.cluster.pods.as_deref().unwrap_or_default(),
+            &claim,
+        ));
+        unfinished.insert(claim);
     }
+    replaced.retain(|transfer| unfinished.contains(&transfer.volume.claim()));
+    // A pod starts as soon as its deleted claim is back, so its other claims come first.
+    messages.extend(restore(&site, &view, replaced, options.undo)?);
     for transfer in placement.groups.concat() {
         add(&site, transfer)?;
     }

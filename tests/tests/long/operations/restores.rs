@@ -1,8 +1,9 @@
 //! Restores that go wrong or were a mistake, and volumes on a worker whose disk is full.
 
 use harness::checks::Checks;
+use harness::cluster::provisioned::objects::stateful;
 use harness::cluster::wait;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::SharedCluster;
 use super::snapshots::{BACK_UP, POINT, STORAGE};
@@ -26,6 +27,7 @@ pub(crate) fn undo_name_and_crowd(cluster: &mut SharedCluster) {
     checks.run(|| a_restore_can_be_repeated_and_undone(cluster));
     checks.run(|| a_restore_without_an_undo_point_needs_consent(cluster));
     checks.run(|| a_deleted_claim_returns_from_a_named_point(cluster));
+    checks.run(|| a_pod_never_starts_with_one_of_two_claims_restored(cluster));
     cluster.kubectl("uncordon w2");
     checks.run(|| a_volume_on_a_full_disk_is_written_backed_up_and_moved(cluster));
     checks.run(|| a_move_finishes_a_pending_growth(cluster));
@@ -89,6 +91,40 @@ fn a_deleted_claim_returns_from_a_named_point(cluster: &SharedCluster) {
     assert_eq!(word(cluster), "named");
     assert!(provision(site, DELETE, 0).contains("because the owner has requested it"));
     assert!(provision(site, DELETE, 1).contains("no restore point with the name"));
+}
+
+/// An admission policy makes the switch of the second volume fail.
+fn a_pod_never_starts_with_one_of_two_claims_restored(cluster: &SharedCluster) {
+    const BOTH: &str = "--claim default/data-b-0 --claim default/wal-b-0";
+    let mut set: Value = serde_json::from_str(&stateful("b", "web", "16Mi")).unwrap();
+    let claims = &mut set["spec"]["volumeClaimTemplates"];
+    *claims = json!([claims[0], {"metadata": {"name": "wal"}, "spec": claims[0]["spec"]}]);
+    set["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] =
+        json!([{"name": "data", "mountPath": "/data"}, {"name": "wal", "mountPath": "/wal"}]);
+    cluster.apply(&set);
+    let policy = |kind, spec| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "no-switch"}, "spec": spec});
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["persistentvolumes"]});
+    let expression = "object.spec.claimRef.name != 'wal-b-0' || !('storage.gatehouse/restored' in object.metadata.annotations)";
+    cluster.apply(&policy("ValidatingAdmissionPolicy", json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}]})));
+    cluster.apply(&policy(
+        "ValidatingAdmissionPolicyBinding",
+        json!({"policyName": "no-switch", "validationActions": ["Deny"]}),
+    ));
+    cluster.inside("b", "echo old | tee /data/word /wal/word");
+    provision(&cluster.site, POINT, 0);
+    cluster.inside("b", "echo new | tee /data/word /wal/word");
+
+    let restore = format!("{BOTH} --newest-volumes");
+    provision(&cluster.site, &cluster.restore_command(&restore), 1);
+    cluster.kubectl("delete validatingadmissionpolicybinding no-switch");
+    assert!(provision(&cluster.site, "status", 1).contains("repeat that restore"));
+    assert!(cluster.kubectl("get pod b-0").contains("Pending"));
+    cluster.restore(&restore);
+    assert_eq!(cluster.inside("b", "cat /data/word /wal/word"), "old\nold");
+    let undo = cluster.points("data-b-0").pop().unwrap();
+    cluster.restore(&format!("{BOTH} --at {undo}"));
+    assert_eq!(cluster.inside("b", "cat /data/word /wal/word"), "new\nnew");
+    cluster.kubectl("delete statefulset/b pvc/data-b-0 pvc/wal-b-0");
 }
 
 fn a_volume_on_a_full_disk_is_written_backed_up_and_moved(cluster: &SharedCluster) {

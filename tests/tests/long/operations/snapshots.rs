@@ -408,7 +408,7 @@ fn a_broken_workers_data_is_moved_and_not_restored(cluster: &SharedCluster) {
 }
 
 impl SharedCluster {
-    fn apply(&self, object: &Value) {
+    pub(super) fn apply(&self, object: &Value) {
         self.person
             .kubectl_with(&["apply", "-f", "-"], &object.to_string())
             .unwrap();
@@ -445,7 +445,7 @@ impl SharedCluster {
     }
 
     /// The times of a claim's restore points, oldest first.
-    fn points(&self, claim: &str) -> Vec<String> {
+    pub(super) fn points(&self, claim: &str) -> Vec<String> {
         let listed: Value = serde_json::from_str(&provision(
             &self.site,
             "volume restore-points --directory backups --json",

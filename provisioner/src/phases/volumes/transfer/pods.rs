@@ -30,7 +30,7 @@ pub(super) enum Stop {
 pub(super) fn stop_pods(site: &Site<'_>, group: &[Transfer], how: Stop) -> Result<()> {
     let is_planned = how == Stop::Evict;
     let volumes = || group.iter().map(|it| &it.volume);
-    for volume in volumes().filter(|it| it.copy().is_some()) {
+    for volume in volumes().filter(|it| it.copy().is_some() && !it.awaits_switch()) {
         hold(site, volume.name(), true)?;
         if site
             .kube()
@@ -140,6 +140,7 @@ pub(in crate::phases::volumes) fn hold(site: &Site<'_>, volume: &str, is_held: b
 pub(super) fn resume(site: &Site<'_>, group: &[Transfer]) -> Result<()> {
     group
         .iter()
+        .filter(|it| !it.volume.awaits_switch())
         .try_for_each(|it| hold(site, it.volume.name(), false))
 }
 

@@ -1,7 +1,10 @@
 //! Replaces the data of volumes with that of a backup, after an undo point has been taken.
+//!
+//! Each PersistentVolume is switched by its own request. A pod's volumes are all marked before the first switch, and only its switch
+//! removes a volume's mark, so the pod never starts with a part of them restored.
 
 use agent::storage::jobs::Job;
-use agent::storage::volume::Volume;
+use agent::storage::volume::{HELD, HELD_FOR_SWITCH, Volume};
 use anyhow::Result;
 use deletion::{CopyLocation, Reason};
 use serde_json::json;
@@ -105,6 +108,11 @@ impl Replacement for GroupRestore<'_> {
 
     fn replaced(&self) -> Result<Vec<Source>> {
         let mut sources = Vec::new();
+        // The interrupted attempt has taken the undo point. Another would mix restored and replaced data.
+        if self.group.iter().any(|it| it.volume.awaits_switch()) {
+            self.site.environment.notice("An interrupted restore has taken the undo point already: see the list of restore points.");
+            return Ok(sources);
+        }
         for Transfer { volume, from, .. } in self.group {
             let is_in_cluster = self
                 .site
@@ -126,12 +134,19 @@ impl Replacement for GroupRestore<'_> {
     }
 
     fn commit(&mut self, reason: Option<Reason>) -> Result<()> {
+        if self.group.len() > 1 {
+            let mark = json!({"metadata": {"annotations": {HELD: HELD_FOR_SWITCH}}});
+            let mut images = self.group.iter().filter(|it| it.volume.copy().is_some());
+            images.try_for_each(|it| patch(self.site, it.volume.name(), &mark))?;
+        }
         self.is_committing = true;
         commit(self.site, &self.staged, reason)
     }
 
     fn resume(&mut self) -> Result<()> {
-        resume(self.site, self.group)?;
+        if !self.is_committing || self.group.len() == 1 {
+            resume(self.site, self.group)?;
+        }
         for Staged { transfer, copy, .. } in &self.staged {
             if !self.is_committing && matches!(transfer.from, Origin::Backup(..)) {
                 let job = Job::DeleteCopy(
