@@ -13,10 +13,10 @@ results() {
         *) wrong "results: choose nodeguard or registry-drills" ;;
     esac
     require_root
-    prepare "nextest $needs" --all-targets
+    prepare "nextest $needs" --bins --examples --test guard --test registry --test router --test long
     collect_results
     # One at a time: the pages state times.
-    run_tests "$filter" --test-threads 1
+    run_tests "$filter" --test-threads 1 --test guard --test registry --test router --test long
     stage page "$page"
     finish
 }
