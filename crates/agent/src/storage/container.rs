@@ -56,7 +56,7 @@ impl Container {
             // Without `nodatacow`, every write would leave a partly used extent. Discarding would give reserved blocks back.
             let options = "nosuid,noexec,noatime,nodatacow,nodiscard";
             system::mount(&image.path(), &container.root, "btrfs", options)?;
-            // `release_beyond` may have been interrupted. A container that takes no writes must still be readable.
+            // The controller shrinks it again if the disk is still full. A container that takes no writes must still be readable.
             let _ = btrfs(&["filesystem", "resize", "max", &container.root]);
         }
         Ok(container)
@@ -151,10 +151,18 @@ impl Container {
         let metadata = file.metadata()?;
         let usage = nix::sys::statvfs::statvfs(&*self.image())?;
         let committed = (usage.blocks() - usage.blocks_free()) * usage.fragment_size();
+        let counter = |name| allocation_counter(&file, name).unwrap_or_default();
+        // `statvfs` shows what the running transaction has taken, or has not freed yet, only after up to 30 seconds.
+        let uncommitted = counter("mixed/bytes_reserved") + counter("mixed/bytes_pinned");
+        let limit = usage.blocks() * usage.fragment_size();
         Ok(Headroom {
+            // The first mebibyte has only the superblock.
+            block_groups: limit
+                .min(counter("mixed/total_bytes") + counter("system/total_bytes") + (1 << 20)),
+            limit,
             volume: image.bytes,
             device: metadata.len(),
-            used: committed + uncommitted_bytes(&file).unwrap_or_default(),
+            used: committed + uncommitted,
             allocated: metadata.blocks() * 512,
         })
     }
@@ -337,21 +345,29 @@ impl Container {
         let file = File::options().write(true).open(image.path())?;
         // No other resize may let Btrfs write beyond the offset before the hole is punched.
         file.lock()?;
+        let resizing = File::open(self.path(LIVE))?;
+        resizing.lock()?;
         // Shrinking moves all data before the offset. Like a snapshot, that makes the next writes go to new blocks.
         btrfs(&["filesystem", "resize", &offset.to_string(), &self.root])?;
-        let punch = || {
-            system::unless_missing(fs::remove_file(self.path(COMPACT)))?;
-            self.sync()?;
-            let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-            let length = file.metadata()?.len().saturating_sub(offset);
-            anyhow::Ok(fallocate(
-                &file,
-                mode,
-                offset.try_into()?,
-                length.try_into()?,
-            )?)
-        };
-        punch().and(btrfs(&["filesystem", "resize", "max", &self.root]))
+        system::unless_missing(fs::remove_file(self.path(COMPACT)))?;
+        self.sync()?;
+        let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        let length = file.metadata()?.len().saturating_sub(offset);
+        Ok(fallocate(
+            &file,
+            mode,
+            offset.try_into()?,
+            length.try_into()?,
+        )?)
+    }
+
+    /// Lets Btrfs use only this much of its file, unless [`Container::release_beyond`] is at work.
+    pub(super) fn set_limit(&self, bytes: u64) -> Result<()> {
+        let resizing = File::open(self.path(LIVE))?;
+        match resizing.try_lock() {
+            Ok(()) => btrfs(&["filesystem", "resize", &bytes.to_string(), &self.root]),
+            Err(_) => Ok(()),
+        }
     }
 
     fn stop_senders(&self) {
@@ -402,19 +418,16 @@ pub(super) fn image_bytes(file_length: u64) -> u64 {
     (length / FACTOR).max(length.saturating_sub(MAX_SPARE))
 }
 
-/// The blocks that the running transaction has taken, or has not freed yet. `statvfs` shows them only after up to 30 seconds.
-fn uncommitted_bytes(device: &File) -> Result<u64> {
+/// One of the kernel's counters of the space in a mounted container.
+fn allocation_counter(device: &File, name: &str) -> Result<u64> {
     let mut bytes = [0; 16];
     device.read_exact_at(&mut bytes, UUID_OFFSET)?;
     let mut uuid = format!("{:032x}", u128::from_be_bytes(bytes));
     for position in [20, 16, 12, 8] {
         uuid.insert(position, '-');
     }
-    let read = |counter| {
-        let text = fs::read_to_string(format!("/sys/fs/btrfs/{uuid}/allocation/mixed/{counter}"))?;
-        anyhow::Ok(text.trim().parse::<u64>()?)
-    };
-    Ok(read("bytes_reserved")? + read("bytes_pinned")?)
+    let text = fs::read_to_string(format!("/sys/fs/btrfs/{uuid}/allocation/{name}"))?;
+    Ok(text.trim().parse()?)
 }
 
 fn btrfs(arguments: &[&str]) -> Result<()> {

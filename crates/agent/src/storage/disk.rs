@@ -55,10 +55,19 @@ impl Space {
         self.available < self.reserve / 4 * 3
     }
 
+    /// What the headroom of containers can still take.
+    pub(super) fn spare(&self) -> u64 {
+        self.available.saturating_sub(self.minimum)
+    }
+
+    fn is_full(&self) -> bool {
+        self.spare() < 64 << 20
+    }
+
     /// Whether containers cannot extend their headroom, or one has lately given up its snapshots for that reason.
     pub(super) fn is_crowded(&self) -> bool {
         let marked = fs::metadata(EXHAUSTED_MARKER).and_then(|it| it.modified());
-        self.available < self.minimum + (64 << 20)
+        self.is_full()
             || marked.is_ok_and(|time| time.elapsed().is_ok_and(|age| age.as_secs() < 600))
     }
 
@@ -193,11 +202,20 @@ pub(super) fn reserve_headroom(image: &Image) -> Result<Headroom> {
         return Ok(headroom);
     }
     let space = Space::read()?;
-    let affordable = headroom.allocated + space.available.saturating_sub(space.minimum);
+    let affordable = headroom.allocated + space.spare();
     let file = OpenOptions::new().write(true).open(image.path())?;
     // Something else may have taken the space meanwhile, which the result then shows.
     let _ = reserve(&file, headroom.wanted().min(affordable));
     container.headroom(image)
+}
+
+/// Whether a container can afford another snapshot. One that was compacted on a full disk would only have to be compacted again.
+pub(super) fn has_room_for_snapshot(image: &Image) -> Result<bool> {
+    if image.used.is_none() || !fs::exists(HEADROOM_MARKER)? {
+        return Ok(true);
+    }
+    let would_repeat = Container::at(&image.stem()).is_compact() && Space::read()?.is_full();
+    Ok(!would_repeat && reserve_headroom(image)?.allows_snapshot())
 }
 
 /// Fills a file's holes from its start, where Btrfs allocates first, until it takes so many bytes.

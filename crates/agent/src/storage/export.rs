@@ -231,9 +231,7 @@ impl<'a> Source<'a> {
                     snapshot::owner(it) == Some(owner) && !is_needed(it)
                 });
                 ensure!(
-                    image.used.is_none()
-                        || !std::fs::exists(disk::HEADROOM_MARKER)?
-                        || disk::reserve_headroom(image)?.allows_snapshot(),
+                    disk::has_room_for_snapshot(image)?,
                     "the volume's worker has no room for a snapshot: free some space, or move a volume"
                 );
                 // An increment would carry the freed blocks as zeros.

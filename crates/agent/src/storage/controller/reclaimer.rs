@@ -25,6 +25,8 @@ pub(super) struct Reclaimer {
     running: BTreeMap<String, JoinHandle<Result<()>>>,
     /// When each container's last compaction ended.
     finished: BTreeMap<String, Instant>,
+    /// When each container's last resize failed.
+    failed_resizes: BTreeMap<String, Instant>,
 }
 
 /// A container whose snapshots and overwritten extents could be freed.
@@ -36,20 +38,6 @@ struct Candidate {
 }
 
 impl Reclaimer {
-    /// Lets each container use its whole file, in case the last controller was killed while it had shrunk one.
-    pub(super) fn start() -> Self {
-        for (image, _) in disk::files().unwrap_or_default() {
-            let container = Container::at(&image.stem());
-            if !image.is_staged
-                && container.is_mounted()
-                && let Err(error) = container.expand(&image)
-            {
-                tracing::warn!(volume = image.volume, %error, "cannot resize a container");
-            }
-        }
-        Self::default()
-    }
-
     pub(super) fn step(&mut self) -> Result<()> {
         let mut result = Ok(());
         for (stem, thread) in self
@@ -67,6 +55,8 @@ impl Reclaimer {
         }
         self.finished
             .retain(|_, since| since.elapsed() < RETRY_AFTER);
+        self.failed_resizes
+            .retain(|_, since| since.elapsed() < RETRY_AFTER);
         let space = Space::read()?;
         let mut candidates = Vec::new();
         for (image, _) in disk::files()? {
@@ -79,6 +69,15 @@ impl Reclaimer {
             let Ok(headroom) = disk::reserve_headroom(&image) else {
                 continue;
             };
+            // A container that has just given blocks back must not take a new block group without need.
+            let spare = if space.is_short() { 0 } else { space.spare() };
+            if let Some(limit) = headroom.next_limit(spare)
+                && !self.failed_resizes.contains_key(&stem)
+                && let Err(error) = container.set_limit(limit)
+            {
+                self.failed_resizes.insert(stem.clone(), Instant::now());
+                result = result.and(Err(error));
+            }
             let is_idle = !self.running.contains_key(&stem) && !self.finished.contains_key(&stem);
             if is_idle
                 && !container.is_compact()
@@ -151,7 +150,7 @@ fn reclaim(image: &Image) -> Result<()> {
     }
     let headroom = container.headroom(image)?;
     if headroom.excess() > MIN_EXCESS {
-        container.release_beyond(image, headroom.wanted())?;
+        container.release_beyond(image, headroom.needed())?;
     }
     Ok(())
 }
@@ -165,6 +164,8 @@ mod tests {
             volume: 10 << 30,
             device: 81 << 30,
             used: used << 30,
+            block_groups: 0,
+            limit: 0,
             allocated: allocated << 30,
         }
     }

@@ -20,7 +20,7 @@ const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(8 * 86_400);
 /// Starts its threads.
 pub(super) fn start() {
     thread::spawn(|| repeat(THAW_INTERVAL, thaw_and_expire));
-    let mut reclaimer = Reclaimer::start();
+    let mut reclaimer = Reclaimer::default();
     thread::spawn(move || repeat(SPACE_INTERVAL, || reclaimer.step()));
 }
 
