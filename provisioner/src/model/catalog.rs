@@ -1,11 +1,15 @@
 //! What a backup records about volumes. Their data is in a restic repository.
 
+mod claim_definition;
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use agent::storage::volume::{Location, Store, Volume, image_size};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
+
+pub(crate) use self::claim_definition::ClaimDefinition;
 
 /// The volumes of one backup, with what it takes to read them.
 #[derive(Clone, Serialize, Deserialize)]
@@ -109,6 +113,8 @@ pub(crate) struct Source {
     pub claim: String,
     pub claim_uid: String,
     pub capacity: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<ClaimDefinition>,
 }
 
 impl VolumeBackup {
@@ -168,6 +174,7 @@ impl Source {
             claim: volume.claim(),
             claim_uid: volume.claim_field("uid").to_owned(),
             capacity: volume.capacity,
+            definition: None,
         }
     }
 

@@ -147,6 +147,11 @@ impl<'a> Reader<'a> {
             for ((source, &base), captured) in group.iter().zip(&bases).zip(all) {
                 let mut entry = self.store(source, base, captured, input, repository, fault)?;
                 entry.taken.clone_from(&taken);
+                if source.definition.is_none() {
+                    entry.source.definition = repository
+                        .previous(source)
+                        .and_then(|it| it.source.definition.clone());
+                }
                 entry.group = (group.len() > 1).then(|| group[0].location.volume.clone());
                 entries.push(entry);
             }

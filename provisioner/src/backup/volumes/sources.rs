@@ -3,22 +3,41 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent::storage::volume::{self, Inventory, Location, MAX_PER_WORKER, Store};
+use serde_json::Value;
 
 use crate::host::site::Site;
-use crate::model::catalog::{Catalog, Entry, Source};
+use crate::model::catalog::{Catalog, ClaimDefinition, Entry, Source};
+use crate::model::kube;
 
 /// The volumes to back up, if the API responds. A tenant can create any number of objects, so the list is cut at what the hosts can hold.
 pub(crate) fn list(site: &Site<'_>) -> Option<Vec<Source>> {
-    let volumes = site
+    let (master, volumes) = site
         .masters()
-        .find_map(|it| site.kube().on(it).volumes().ok())?;
+        .find_map(|it| Some((it, site.kube().on(it).volumes().ok()?)))?;
+    // Without them, each volume keeps the definition of its last backup.
+    let claims: Vec<Value> = site
+        .kube()
+        .on(master)
+        .list(&kube::objects("persistentvolumeclaims"))
+        .unwrap_or_default();
+    let claims = BTreeMap::from_iter(
+        claims
+            .iter()
+            .filter_map(|claim| Some((claim["metadata"]["uid"].as_str()?, claim))),
+    );
+    let source = |volume: &volume::Volume| Source {
+        definition: claims
+            .get(volume.claim_field("uid"))
+            .and_then(|claim| ClaimDefinition::of(claim, volume)),
+        ..Source::of(volume)
+    };
     let wanted = volumes
         .iter()
         .filter(|it| it.is_wanted() && it.is_backed_up());
     Some(
         wanted
             .take(2 * MAX_PER_WORKER * site.spec.hosts().count())
-            .map(Source::of)
+            .map(source)
             .collect(),
     )
 }
@@ -50,6 +69,7 @@ pub(super) fn on_workers(site: &Site<'_>) -> Vec<Source> {
         },
         node: node.clone(),
         capacity: it.bytes,
+        definition: None,
     };
     images.into_iter().map(source).collect()
 }

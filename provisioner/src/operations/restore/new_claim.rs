@@ -7,15 +7,15 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
 use crate::host::site::Site;
-use crate::model::catalog::Entry;
+use crate::model::catalog::{ClaimDefinition, Entry};
 use crate::model::error::Error;
 use crate::model::kube;
 use crate::model::plan::View;
-use crate::model::plan::placement::{self, Transfer};
+use crate::model::plan::placement::{self, Origin, Transfer};
 use crate::model::render::addons::storage::CLASS;
 use crate::phases::volumes::transfer;
 
-/// The volume for a new claim, without a worker. `None` if an earlier attempt has created it.
+/// The volume for a new claim, which is not placed yet. `None` if an earlier attempt has created it.
 pub(super) fn new_volume(
     site: &Site<'_>,
     view: &View<'_>,
@@ -70,14 +70,33 @@ pub(super) fn new_volume(
     };
     // The UID follows once the claim exists.
     let reference = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name, "uid": "0"});
-    let spec = json!({
+    let mut spec = json!({
         "claimRef": reference,
         "accessModes": ["ReadWriteOnce"],
         "storageClassName": CLASS,
         "persistentVolumeReclaimPolicy": "Delete",
     });
-    Ok((!exists(&volume))
-        .then(|| Volume::new(&volume, "", 0, entry.source.image_size(entry.bytes), spec)))
+    let claim = format!("{namespace}/{name}");
+    if let Some(definition) = definition(entry, &claim) {
+        spec["accessModes"] = json!(definition.access_modes);
+        spec["storageClassName"] = json!(definition.class);
+        spec["persistentVolumeReclaimPolicy"] = json!(definition.reclaim_policy);
+    }
+    // The old worker is known to suit the deleted claim's pod.
+    let preferred = if entry.source.claim == claim {
+        &entry.source.node
+    } else {
+        ""
+    };
+    Ok((!exists(&volume)).then(|| {
+        Volume::new(
+            &volume,
+            preferred,
+            0,
+            entry.source.image_size(entry.bytes),
+            spec,
+        )
+    }))
 }
 
 /// Creates the claim first, which takes its name and lets an interrupted restore resume.
@@ -86,14 +105,26 @@ pub(super) fn add(site: &Site<'_>, mut transfer: Transfer) -> Result<()> {
     let [namespace, name] = ["namespace", "name"].map(|it| volume.claim_field(it));
     let taken = transfer.rollback().map(|it| it.1).unwrap_or_default();
     if find_claim(site, namespace, name)?.is_none() {
-        let spec = json!({
-            "accessModes": ["ReadWriteOnce"],
-            "storageClassName": CLASS,
+        let mut spec = json!({
+            "accessModes": volume.object["spec"]["accessModes"],
+            "storageClassName": volume.object["spec"]["storageClassName"],
             "volumeName": volume.name(),
             "resources": {"requests": {"storage": volume::to_quantity(volume.capacity)}},
         });
-        let metadata =
-            json!({"namespace": namespace, "name": name, "annotations": {RESTORED_FROM: taken}});
+        let mut metadata = json!({"namespace": namespace, "name": name});
+        if let Origin::Backup(_, entry) = &transfer.from
+            && let Some(definition) = definition(entry, &volume.claim())
+        {
+            metadata["labels"] = json!(definition.labels);
+            metadata["annotations"] = json!(definition.annotations);
+            // A claim that was waiting to grow would not bind to the smaller volume.
+            if volume::quantity(&definition.request)
+                .is_some_and(|bytes| bytes <= volume.capacity as f64)
+            {
+                spec["resources"]["requests"]["storage"] = json!(definition.request);
+            }
+        }
+        metadata["annotations"][RESTORED_FROM] = json!(taken);
         site.kube().create(&[json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})])?;
     }
     let annotation = json!({"metadata": {"annotations": {RESTORED_FROM: taken}}});
@@ -107,6 +138,15 @@ pub(super) fn add(site: &Site<'_>, mut transfer: Transfer) -> Result<()> {
         transfer.volume.claim()
     ));
     Ok(())
+}
+
+/// The recorded definition, if `claim` is the original. A copy must not look as if it belonged to the original's application.
+fn definition<'a>(entry: &'a Entry, claim: &str) -> Option<&'a ClaimDefinition> {
+    entry
+        .source
+        .definition
+        .as_ref()
+        .filter(|_| entry.source.claim == claim)
 }
 
 pub(super) fn find_claim(site: &Site<'_>, namespace: &str, name: &str) -> Result<Option<Value>> {

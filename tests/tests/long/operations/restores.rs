@@ -81,6 +81,7 @@ fn a_deleted_claim_returns_from_a_named_point(cluster: &SharedCluster) {
     let site = &cluster.site;
     let name = format!("{POINT} --name before-v2");
     cluster.inside("a", "echo named >/data/word");
+    cluster.kubectl("label pvc data-a-0 team=shop");
     provision(site, &name, 0);
     assert!(provision(site, &name, 1).contains("exists"));
     cluster.inside("a", "echo later >/data/word");
@@ -89,6 +90,7 @@ fn a_deleted_claim_returns_from_a_named_point(cluster: &SharedCluster) {
     cluster.restore("--claim default/data-a-0 --point before-v2");
     cluster.install("a", "96Mi");
     assert_eq!(word(cluster), "named");
+    assert!(cluster.kubectl("get pvc -l team=shop").contains("data-a-0"));
     assert!(provision(site, DELETE, 0).contains("because the owner has requested it"));
     assert!(provision(site, DELETE, 1).contains("no restore point with the name"));
 }
