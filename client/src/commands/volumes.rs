@@ -198,10 +198,16 @@ impl Account {
                 or_dash(it.node.as_ref()),
                 it.restore_points.len().to_string(),
                 or_dash(newest),
+                Vec::from_iter(
+                    it.restore_points
+                        .iter()
+                        .flat_map(|point| point.names.clone()),
+                )
+                .join(", "),
             ]
         });
         output::result(self.json, &volumes, |_| {
-            table(["CLAIM", "NODE", "RESTORE POINTS", "NEWEST"], rows)
+            table(["CLAIM", "NODE", "RESTORE POINTS", "NEWEST", "NAMED"], rows)
         })
     }
 }

@@ -143,6 +143,15 @@ fn a_tenant_undoes_a_mistake(platform: &mut Platform, database: &mut Database) {
             .unwrap()
             .contains("Bound")
     );
+    let again = Request::update(
+        "shop",
+        &json!({"restore_volumes": [claims[0]], "backup": point["time"]}),
+    );
+    let error = platform.complete(&tenant, &again).map(drop).unwrap_err();
+    assert!(
+        error.to_string().contains("exists from an earlier restore"),
+        "{error}"
+    );
     database.person.kubectl(&["delete", "pvc", "copy"]).unwrap();
 
     let unknown = Request::update(

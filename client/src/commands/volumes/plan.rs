@@ -78,10 +78,9 @@ impl<'a> RestorePlan<'a> {
                 point.time,
                 String::from_iter(details.map(|text| format!(", {text}")))
             ));
-            if let Some(former) = restore_points
-                .iter()
-                .find(|it| it.time < point.time && it.volume != point.volume && !it.undo)
-            {
+            if let Some(former) = restore_points.iter().find(|it| {
+                it.time < point.time && it.volume != point.volume && !it.undo && !it.unreadable
+            }) {
                 lines.push(format!("{claim} was deleted and created again before that. For the deleted claim's data, use --at {}.", former.time));
             }
         }

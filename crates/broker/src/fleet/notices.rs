@@ -93,11 +93,15 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
     });
     let unprotected = volumes::at_risk(cluster, at)
         .map(|it| without_backup(it, it.failure.as_ref().map(|it| &*it[1])));
+    let damaged = cluster.volumes.repaired.filter(|since| at.now < since + DAY).map(|since| {
+        format!("the storage of the backups was damaged, so restore points from before {} may be unreadable: check their list", rfc3339_seconds(since))
+    });
     lost.chain(held)
         .chain(stranded)
         .chain(restored)
         .chain(kept)
         .chain(unprotected)
+        .chain(damaged)
         .collect()
 }
 

@@ -46,10 +46,10 @@ pub struct VolumeOutcome {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum VolumeFailure {
     /// With the quota in bytes.
-    #[error("it exceeds {BACKUP_QUOTA} of {}: delete data or named restore points, or have the operator raise the quota", HumanBytes(*.0))]
+    #[error("with the backups that must stay, it exceeds {BACKUP_QUOTA} of {}: delete data or named restore points, or have the operator raise the quota", HumanBytes(*.0))]
     OverQuota(u64),
     /// With what the tenant's other backups leave of that quota.
-    #[error("it exceeds the {} that are left of `backups.total_quota`: delete data, named restore points or clusters, or have the operator raise the quota", HumanBytes(*.0))]
+    #[error("with the backups that must stay, it exceeds the {} that are left of `backups.total_quota`: delete data, named restore points or clusters, or have the operator raise the quota", HumanBytes(*.0))]
     OverSharedQuota(u64),
     /// With the claim, which may be another one of the same pods.
     #[error("the file system of {0} is damaged: restore that claim")]

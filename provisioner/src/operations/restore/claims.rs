@@ -18,6 +18,7 @@ use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
 use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
+use crate::model::target::Target;
 use crate::phases::volumes::transfer::replace::{UndoPolicy, without_undo_advice};
 use crate::planning::survey::Wanted;
 
@@ -96,7 +97,7 @@ pub(crate) fn restore_claims_with(
         restic
             .as_store()
             .require(&entries)
-            .inspect_err(|_| points::suspect(backup))?;
+            .map_err(|error| unlisted(error, backup, environment))?;
     }
     let mut site = Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), environment)?;
     site.lock_skipping_workers("restore", false)?;
@@ -117,9 +118,10 @@ pub(crate) fn restore_claims_with(
         ));
         let origin = Origin::Backup(Arc::new(backup_of(point)), Box::new(entry.clone()));
         if let Some(name) = new_name {
-            added.extend(
-                new_volume(&site, &view, entry, name)?.map(|it| Transfer::new(&it, origin)),
-            );
+            match new_volume(&site, &view, entry, name)? {
+                Some(volume) => added.push(Transfer::new(&volume, origin)),
+                None => accept_existing(&site, &view, claim, name, options.requested)?,
+            }
         } else if replaced
             .iter()
             .chain(&added)
@@ -166,6 +168,43 @@ pub(crate) fn restore_claims_with(
         add(&site, transfer)?;
     }
     Ok(messages)
+}
+
+/// The error for a backup that the store does not list. A tenant must not see the store's address.
+fn unlisted(error: anyhow::Error, backup: &VolumeBackup, environment: &Environment<'_>) -> Error {
+    if environment.cancel.is_cancelled() {
+        return error.into();
+    }
+    points::suspect(backup);
+    let Target::Ordered(cluster) = &environment.target else {
+        return error.into();
+    };
+    let error = format!("{error:#}");
+    tracing::warn!(cluster, error, "cannot read a backup");
+    environment.notice(&error);
+    Error::Invalid("the backup cannot be read, so the volumes and all backups are unchanged: try again later, or contact the operator".to_owned())
+}
+
+/// Accepts a copy of `claim` that an earlier attempt has created. One from an earlier request may have been changed since.
+fn accept_existing(
+    site: &Site<'_>,
+    view: &View<'_>,
+    claim: &str,
+    name: &str,
+    requested: Option<u64>,
+) -> Result<(), Error> {
+    let copy = format!("{}/{name}", claim.split('/').next().unwrap_or_default());
+    let restored = placement::volumes(view)
+        .find(|it| it.claim() == copy)
+        .and_then(|it| it.time(RESTORED));
+    let message = format!(
+        "the claim {copy} exists from an earlier restore, and is unchanged: for a fresh copy, delete it or choose another name"
+    );
+    if requested.is_some_and(|time| restored <= Some(time.cast_signed())) {
+        return Err(Error::Invalid(message));
+    }
+    site.environment.notice(&message);
+    Ok(())
 }
 
 /// The restore point of each claim.
