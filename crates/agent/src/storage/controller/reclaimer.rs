@@ -1,16 +1,19 @@
 //! Keeps each container's headroom reserved, and frees the space that snapshots hold when a volume or the worker needs it.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use crate::storage::container::Container;
 use crate::storage::disk::{self, Space};
 use crate::storage::headroom::Headroom;
 use crate::storage::mounts::Mounts;
 use crate::storage::pause::Pause;
+use crate::storage::system;
 use crate::storage::volume::Image;
 
 /// Less is not worth a full backup.
@@ -145,7 +148,7 @@ fn reclaim(image: &Image) -> Result<()> {
     container.drop_snapshots()?;
     drop(pause);
     disk::trim(&image.volume);
-    if !container.compact(pause_if_exhausted)? {
+    if !through_page_cache(image, &container, || container.compact(pause_if_exhausted))? {
         return Ok(());
     }
     let headroom = container.headroom(image)?;
@@ -153,6 +156,34 @@ fn reclaim(image: &Image) -> Result<()> {
         container.release_beyond(image, headroom.needed())?;
     }
     Ok(())
+}
+
+/// Turns the volume's direct I/O off during `action`. A compaction uses the page cache, and a direct write to a page that it holds
+/// makes the next `fsync` fail, after which ext4 becomes read-only.
+fn through_page_cache<T>(
+    image: &Image,
+    container: &Container,
+    action: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let device = || system::device(&container.image())?.context("the volume is not mounted");
+    system::run(&["losetup", "--direct-io=off", &device()?])?;
+    let result = action();
+    let turn_on = || {
+        let _lock = disk::lock(&image.path())?;
+        let _pause = Pause::file_system(&image.volume, MAX_PAUSE)?;
+        container.sync()?;
+        system::run(&["losetup", "--direct-io=on", &device()?])?;
+        anyhow::Ok(posix_fadvise(
+            File::open(container.image())?,
+            0,
+            0,
+            PosixFadviseAdvice::POSIX_FADV_DONTNEED,
+        )?)
+    };
+    if let Err(error) = turn_on() {
+        tracing::warn!(volume = image.volume, %error, "a volume uses the page cache twice until its next mount");
+    }
+    result
 }
 
 #[cfg(test)]
