@@ -243,10 +243,11 @@ fn a_cluster_is_scaled_upgraded_deleted_and_undeleted_and_nothing_is_destroyed_u
         1
     );
 
+    machine.fails("gatehouse volume restore shop a/b", "no restore point");
     for command in [
         "delete shop",
         "credential revoke shop ci",
-        "volume restore shop a/b",
+        "volume delete-point shop a",
         "domain remove shop www.shop.example",
     ] {
         machine.fails(&format!("echo yes | gatehouse {command}"), "use --yes");
