@@ -8,7 +8,6 @@ case "${CARGO_PKG_NAME-} $* " in
     *' --list '*) exec "$@" ;;
     'gatehouse-tests '*) ;;
     *)
-        [ "${NEXTEST_TEST_GROUP-}" != background ] || exec nice -n 19 "$@"
         [ -n "${GATEHOUSE_MAY_UNSHARE-}" ] || exec "$@"
         exec unshare --net sh -c 'ip link set lo up && exec "$@"' sh "$@"
         ;;

@@ -67,8 +67,6 @@ default_tier() {
     all=
     for each in $SUBJECTS; do subject "$each" && all="$all $needs"; done
     prepare "rustfmt nextest $all" --bins --examples --tests
-    # The tests that run in the background get a slot of their own.
-    export NEXTEST_PROFILE=all-subjects NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc) + 2))}"
     run_tests 'all()' --no-fail-fast
     stage 'doc tests' cargo test --locked --quiet --doc
 }
@@ -226,7 +224,7 @@ run_tests() { stage tests nextest "$@"; }
 # Property tests try the same inputs each time, unless PROPTEST_RNG_SEED says others. Most tests wait for most of their time,
 # so each core gets three slots. One more keeps the cores busy while clusters wait.
 nextest() {
-    programs=${programs-$target/debug} report=$root/target/nextest/${NEXTEST_PROFILE-default}/junit.xml status=0
+    programs=${programs-$target/debug} report=$root/target/nextest/default/junit.xml status=0
     rm -f "$report"
     env PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED-1}" NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc) + 1))}" \
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
