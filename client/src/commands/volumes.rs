@@ -60,7 +60,15 @@ impl Account {
         let selector = named
             .or(at.map(PointSelector::At))
             .unwrap_or(PointSelector::Newest);
-        let before: Volumes = self.get(&[&target.cluster, "volumes"])?;
+        let before: Volumes = match (self.get(&[&target.cluster, "volumes"]), name) {
+            (Err(error), Some(name)) => {
+                progress(&format!(
+                    "warning: cannot list the restore points, so the broker chooses one: {error:#}"
+                ));
+                return self.restore_copy(target, &claims[0], name, selector);
+            }
+            (listed, _) => listed?,
+        };
         let plan = RestorePlan::new(
             &target.cluster,
             &before.volumes,
@@ -98,6 +106,23 @@ impl Account {
         let result = self.request(target, parameters);
         self.show_undo_commands(&target.cluster, &plan);
         result
+    }
+
+    /// A new claim replaces no data, so it can be restored without a restore point having been shown.
+    fn restore_copy(
+        &self,
+        target: &Target,
+        claim: &str,
+        name: &str,
+        selector: PointSelector,
+    ) -> Result<()> {
+        let point = match selector {
+            PointSelector::Newest => None,
+            PointSelector::At(time) => Some(("backup", json!(time))),
+            PointSelector::Named(name) => Some(("restore_point", json!(name))),
+        };
+        let claims = ("restore_volumes", json!([{"claim": claim, "as": name}]));
+        self.request(target, [claims].into_iter().chain(point))
     }
 
     /// Names the undo points that have appeared since the plan was made.
