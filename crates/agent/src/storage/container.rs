@@ -151,7 +151,8 @@ impl Container {
         let metadata = file.metadata()?;
         let usage = nix::sys::statvfs::statvfs(&*self.image())?;
         let committed = (usage.blocks() - usage.blocks_free()) * usage.fragment_size();
-        let counter = |name| allocation_counter(&file, name).unwrap_or_default();
+        let uuid = read_uuid(&file).unwrap_or_default();
+        let counter = |name| allocation_counter(&uuid, name).unwrap_or_default();
         // `statvfs` shows what the running transaction has taken, or has not freed yet, only after up to 30 seconds.
         let uncommitted = counter("mixed/bytes_reserved") + counter("mixed/bytes_pinned");
         let limit = usage.blocks() * usage.fragment_size();
@@ -418,14 +419,18 @@ pub(super) fn image_bytes(file_length: u64) -> u64 {
     (length / FACTOR).max(length.saturating_sub(MAX_SPARE))
 }
 
-/// One of the kernel's counters of the space in a mounted container.
-fn allocation_counter(device: &File, name: &str) -> Result<u64> {
+fn read_uuid(device: &File) -> Result<String> {
     let mut bytes = [0; 16];
     device.read_exact_at(&mut bytes, UUID_OFFSET)?;
     let mut uuid = format!("{:032x}", u128::from_be_bytes(bytes));
     for position in [20, 16, 12, 8] {
         uuid.insert(position, '-');
     }
+    Ok(uuid)
+}
+
+/// One of the kernel's counters of the space in a mounted container.
+fn allocation_counter(uuid: &str, name: &str) -> Result<u64> {
     let text = fs::read_to_string(format!("/sys/fs/btrfs/{uuid}/allocation/{name}"))?;
     Ok(text.trim().parse()?)
 }
