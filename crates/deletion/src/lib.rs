@@ -58,7 +58,7 @@ pub enum Reason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Expiry {
-    /// Its retention has ended.
+    /// Its retention period has expired.
     Retention,
     /// It is the oldest backup above a quota, and a newer one has been verified.
     Quota,
@@ -181,7 +181,7 @@ impl fmt::Display for Asset {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Expired(Expiry::Retention) => "the retention has ended",
+            Self::Expired(Expiry::Retention) => "the retention period has expired",
             Self::Expired(Expiry::Quota) => "newer backups need the quota",
             Self::Expired(Expiry::Unreferenced) => "no unexpired backup needs the data",
             Self::VerifiedCopy(CopyLocation::Original) => "the original exists",

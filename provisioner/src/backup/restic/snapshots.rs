@@ -128,7 +128,7 @@ impl SnapshotStore for Restic {
         pipe.finish(result)
     }
 
-    /// `restic prune` deletes the data of every snapshot that its own listing lacks (restic issue 1688), and has no option against
+    /// `restic prune` deletes the data of every snapshot that its own listing lacks (restic/restic#1688), and has no option against
     /// that. It is therefore held at the line with its count, and killed if that is wrong.
     fn prune(&self, obsolete: &BTreeSet<String>, remaining: usize, _: &Deletion) -> Result<()> {
         // This removes only stale locks, as a killed run leaves them.

@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
         workers.capture(&group[0].node, capture, &mut |all, input| {
             // The data is fixed by now. Rounding up ensures that it has no write from after its time.
             let earliest = workers.now() + 1;
-            // A claim's restore points are told apart by their times. One far ahead is from a clock that has been set back.
+            // Each restore point of a claim needs a unique time. A time far in the future means that the clock was set back.
             let after_previous = previous
                 .iter()
                 .flatten()
