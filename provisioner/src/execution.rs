@@ -244,12 +244,14 @@ fn install(
     if !component.leaves.is_empty() {
         site.call(host, Request::Leaves(component.leaves.clone()))?;
     }
-    let mut files = vec![NewFile {
-        path: note.clone(),
+    let marker = |name: &str| NewFile {
+        path: unfinished(name),
         mode: 0o644,
         owner: None,
         source: Source::Text(String::new()),
-    }];
+    };
+    let marked = [component.name].into_iter().chain(change.outdates.iter().copied());
+    let mut files = Vec::from_iter(marked.map(marker));
     for file in &change.write {
         files.push(new_file(site, keys, file)?);
     }

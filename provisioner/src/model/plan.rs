@@ -33,6 +33,7 @@ pub(crate) use view::View;
 pub(crate) use view_part::{ClusterPart, PlatformPart, PlatformRun, ViewPart};
 
 use self::action::{AddonChange, EtcdChange, NodeChange, VolumeChange};
+use crate::model::render;
 pub(crate) use crate::model::state::Seen;
 
 /// What has to happen, in this order. Empty: the hosts are as they should be.
@@ -173,9 +174,16 @@ impl Plan {
         component: Component,
     ) {
         let facts = self.foreseen(seen, &component, &view.known);
-        let Some(change) = difference::of(&component, &facts, &view.known) else {
+        let Some(mut change) = difference::of(&component, &facts, &view.known) else {
             return;
         };
+        change.outdates = difference::outdated_components(&component, &change, &facts, || {
+            render::components(&view.context(seen))
+        });
+        // A component whose own step has already replaced the file has loaded the new content.
+        change
+            .outdates
+            .retain(|name| !self.updates(&seen.host.name, name));
         let runs = component.unit.and_then(|unit| facts.units.get(unit));
         let interrupts = match runs {
             Some(unit) if change.restart && unit.state == "active" => component.interrupts,
@@ -196,6 +204,14 @@ impl Plan {
             interrupts: interrupts.map(str::to_owned),
             ..Step::new(phase, &seen.host.name, what, "", action)
         });
+    }
+
+    /// Whether a step so far installs or updates this component on a host.
+    fn updates(&self, host: &str, name: &str) -> bool {
+        self.steps.iter().any(|step| {
+            step.host == host
+                && matches!(&step.action, Action::Component(component, _) if component.name == name)
+        })
     }
 
     /// What the host will say when the steps so far are done: a component may change twice in a plan.

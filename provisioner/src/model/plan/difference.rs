@@ -49,6 +49,9 @@ pub(crate) struct Change {
     pub installs: bool,
     /// Whether an earlier change was left unfinished.
     pub resumes: bool,
+    /// The host's other components that have loaded a file which this change replaces. They are marked as unfinished before
+    /// the file is written, because afterwards its content no longer shows that they must restart.
+    pub outdates: Vec<&'static str>,
     /// Why, a sentence for each.
     pub reasons: Vec<String>,
 }
@@ -139,6 +142,37 @@ pub(crate) fn of(component: &Component, facts: &Facts, known: &Known) -> Option<
     Some(change)
 }
 
+/// The value of [`Change::outdates`]. `components` returns all components of the host.
+pub(crate) fn outdated_components(
+    component: &Component,
+    change: &Change,
+    facts: &Facts,
+    components: impl FnOnce() -> Vec<Component>,
+) -> Vec<&'static str> {
+    // Only keys and binaries belong to several components.
+    let replaced = Vec::from_iter(change.write.iter().filter(|file| {
+        !matches!(file.content, Content::Text(_)) && facts.files.contains_key(&file.path)
+    }));
+    if replaced.is_empty() {
+        return Vec::new();
+    }
+    let has_loaded_one = |other: &Component| {
+        // A component's commands may be what makes it load a live file.
+        let mut loaded = other
+            .files
+            .iter()
+            .filter(|file| !file.live || !other.commands.is_empty());
+        loaded.any(|file| replaced.iter().any(|new| new.path == file.path))
+    };
+    components()
+        .into_iter()
+        .filter(|other| other.name != component.name)
+        .filter(|other| other.unit.is_some_and(|unit| facts.is_active(unit)))
+        .filter(has_loaded_one)
+        .map(|other| other.name)
+        .collect()
+}
+
 fn obsolete<'a>(component: &'a Component, facts: &'a Facts) -> impl Iterator<Item = &'a String> {
     facts.receipt.iter().filter(|path| {
         let is_inside = |directory| Path::new(path).starts_with(directory);
@@ -181,6 +215,14 @@ pub(crate) fn make(component: &Component, change: &Change, known: &Known, facts:
     }
     for &(name, value) in component.sysctls {
         facts.sysctls.insert(name.to_owned(), value.to_owned());
+    }
+    for name in &change.outdates {
+        let marker = FileFact::File {
+            sha256: sha256::of(""),
+            mode: 0o644,
+            owner: "root".to_owned(),
+        };
+        facts.files.insert(layout::unfinished(name), marker);
     }
     facts.files.remove(&layout::unfinished(component.name));
     if let Some(unit) = component.unit {
