@@ -2,6 +2,7 @@
 
 mod backups;
 mod listeners;
+pub mod secrets_serial;
 mod section;
 
 use std::path::{Path, PathBuf};
@@ -361,6 +362,7 @@ fn broker_kind() -> SectionKind<BrokerConfig> {
         "store": "embedded",
         "replication": {"name": "edge", "listen": format!("192.0.2.1:{}", ports::BROKER_REPLICATION)},
         "generation": 0,
+        "secrets_serial": 0,
         "plans": "plans",
         "accounts": [{"name": "admin", "password_file": "password"}],
         "provider": {"command": ["provisioner"]},

@@ -12,7 +12,8 @@ linking::capabilities!(
     Generation,
     Unbind,
     Replication,
-    IngressGuard
+    IngressGuard,
+    SecretsSerial
 );
 
 fn main() -> ExitCode {

@@ -48,6 +48,9 @@ declare_mapping! {
         pub replication: Option<Replication> = optional(mapping::<Replication>()),
         /// Raise it when this broker replaces one that may still run. A host that it has changed rejects lower generations.
         pub generation: u64 = defaulted(integer(0..=1 << 53), json!(0)),
+        /// The version of the broker's secrets, which `provisioner platform` raises in a rotation. The broker stops if its store
+        /// has a higher one.
+        pub secrets_serial: u64 = defaulted(integer(0..=1 << 53), json!(0)),
         /// The plans file.
         pub plans: PathBuf = defaulted(FilePath, json!("plans.yaml")),
         /// The users of the API. An account sees only the clusters that it ordered.

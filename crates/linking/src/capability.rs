@@ -38,6 +38,8 @@ pub enum Capability {
     Postgres,
     /// The router has the setting `tcp`, and the agent publishes LoadBalancer Services.
     TcpPorts,
+    /// The broker has the setting `secrets_serial` and adopts clusters, and off-site backups name their platform's generation.
+    SecretsSerial,
 }
 
 impl Capability {
@@ -60,6 +62,7 @@ impl Capability {
             Self::Http3 => "http3",
             Self::Postgres => "postgres",
             Self::TcpPorts => "tcp-ports",
+            Self::SecretsSerial => "secrets-serial",
         }
     }
 }

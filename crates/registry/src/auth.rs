@@ -24,4 +24,5 @@ pub mod tokens;
 pub use audit::{Change, Unchanged};
 pub use caller::{Caller, Role};
 pub use guard::{Guard, Peer, guard};
-pub use tokens::{NewToken, TokenSource, Tokens, new_token};
+pub use operators::OperatorsFile;
+pub use tokens::{NewToken, TokenRefused, TokenSource, Tokens, new_token};

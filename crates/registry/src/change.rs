@@ -130,6 +130,12 @@ fn check_origin(registry: &RouteRegistry, listing: &mut Listing) -> Result<(), P
     if value(STORE_FORMAT).is_some_and(|format| !keys::knows_format(format)) {
         return Err(of_newer_version());
     }
+    // The view may not show the serial yet, but this listing is as new as the transaction.
+    if registry.has_missed_rotation(value(config::platform::secrets_serial::KEY)) {
+        return Err(Problem::store_unreachable(
+            crate::auth::TokenRefused::OutdatedSecrets.to_string(),
+        ));
+    }
     let found = value(STORE_ID).and_then(keys::parse_store_id);
     match registry.view().store_id() {
         Some(known) if found != Some(known) => Err(Problem::store_unreachable(

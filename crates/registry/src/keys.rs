@@ -17,6 +17,7 @@
 //! acme/...                                  see `acme`
 //! meta/store-id                             text at random: which store this is
 //! meta/format                               a number: the format of all this; 1 when absent
+//! meta/secrets-serial                       a number: the version of a platform's secrets
 //! ```
 //!
 //! Kinds of keys may be added without another format: programs that do not know them leave them alone.
@@ -95,6 +96,8 @@ pub enum Key<'a> {
     StoreId,
     /// [`STORE_FORMAT`].
     StoreFormat,
+    /// The serial of a platform's current secrets.
+    SecretsSerial,
 }
 
 impl<'a> Key<'a> {
@@ -135,6 +138,7 @@ impl<'a> Key<'a> {
             _ if key == TICKET_FRESH => Some(Self::TicketFresh),
             _ if key == STORE_ID => Some(Self::StoreId),
             _ if key == STORE_FORMAT => Some(Self::StoreFormat),
+            _ if key == config::platform::secrets_serial::KEY => Some(Self::SecretsSerial),
             _ => None,
         }
     }

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
-use super::auth::TokenSource;
+use super::auth::{OperatorsFile, TokenSource};
 use super::client_cas::ClientCas;
 use super::own_changes::OwnChanges;
 use super::record::Token;
@@ -24,6 +25,8 @@ pub struct RouteRegistry {
     pub own_changes: OwnChanges,
     /// The secrets of the routers' client CAs.
     pub client_cas: Arc<ClientCas>,
+    /// `None` on a router without the API, which accepts no credentials.
+    operators: ArcSwapOption<OperatorsFile>,
     view: Mutex<View>,
     followed: watch::Sender<Revision>,
     reachable: watch::Sender<bool>,
@@ -42,6 +45,7 @@ impl RouteRegistry {
             locks: TenantLocks::default(),
             own_changes: OwnChanges::default(),
             client_cas: Arc::default(),
+            operators: ArcSwapOption::empty(),
             view: Mutex::default(),
             followed: watch::channel(Revision::default()).0,
             reachable: watch::channel(false).0,
@@ -60,6 +64,14 @@ impl RouteRegistry {
     /// Puts what a listing says in the place of what is known. For the follower alone.
     pub(super) fn relist(&self, fresh: View) -> Changes {
         relist(&self.view, fresh)
+    }
+
+    /// Whether this router has missed a rotation of the platform's secrets, given the serial that the store has.
+    pub(super) fn has_missed_rotation(&self, stored_serial: Option<&[u8]>) -> bool {
+        let operators = self.operators.load();
+        operators
+            .as_ref()
+            .is_some_and(|file| file.is_outdated(stored_serial))
     }
 
     /// Whether the store answered last, and is the one that it should be.
@@ -163,5 +175,13 @@ impl TokenSource for RouteRegistry {
 
     fn is_ready(&self) -> bool {
         self.listed.load(Relaxed)
+    }
+
+    fn set_operators(&self, file: Arc<OperatorsFile>) {
+        self.operators.store(Some(file));
+    }
+
+    fn has_outdated_secrets(&self) -> bool {
+        self.has_missed_rotation(self.view().secrets_serial())
     }
 }

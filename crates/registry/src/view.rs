@@ -50,6 +50,7 @@ pub struct View {
     tickets: Option<TicketSecrets>,
     tickets_fresh: bool,
     store_id: Option<String>,
+    secrets_serial: Option<Vec<u8>>,
     listed: u64,
     /// Up to here revisions may be of a time that the store has gone back behind.
     void: Revision,
@@ -108,6 +109,11 @@ impl View {
     /// Which store its records are from; `None` if that store did not say.
     pub fn store_id(&self) -> Option<&str> {
         self.store_id.as_deref()
+    }
+
+    /// The serial of the platform's current secrets, as the store has it.
+    pub fn secrets_serial(&self) -> Option<&[u8]> {
+        self.secrets_serial.as_deref()
     }
 
     /// Counts the listings that it was made anew from. Changes since an older one are not known.
@@ -455,6 +461,10 @@ impl View {
                 }
                 None => Err("is not a valid store ID".to_owned()),
             },
+            Some(Key::SecretsSerial) => {
+                self.secrets_serial = Some(entry.value.to_vec());
+                Ok(())
+            }
             // Routers with `acme:` follow these separately.
             Some(Key::Acme | Key::AcmeName | Key::ClientCa) => Ok(()),
             Some(Key::EtcdUsers | Key::ReleasedPort(_)) => Ok(()),
@@ -581,6 +591,7 @@ impl View {
                 changes.store_id = true;
                 self.store_id = None;
             }
+            Some(Key::SecretsSerial) => self.secrets_serial = None,
             Some(
                 Key::StoreFormat
                 | Key::Acme

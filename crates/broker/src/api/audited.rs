@@ -20,7 +20,8 @@ pub(super) async fn audited(
     next: Next,
 ) -> Result<Response, Rejection> {
     let is_change = !request.method().is_safe();
-    if is_change {
+    // A binding's response has its kubeconfig.
+    if is_change || request.uri().path().contains("/service_bindings/") {
         auditor.confirm(&broker.store).await.map_err(unavailable)?;
     }
     let response = next.run(request).await;

@@ -39,6 +39,8 @@ pub(super) struct Facts {
     pub(super) directories: BTreeSet<String>,
     pub(super) stamp: Option<Stamp>,
     pub(super) is_restoring: bool,
+    /// Whether the store has a higher serial of secrets than the broker.
+    pub(super) has_newer_secrets: bool,
     /// The names of all recorded clusters, and the records that this version can read.
     pub(super) names: BTreeSet<String>,
     pub(super) clusters: Vec<Cluster>,
@@ -69,6 +71,11 @@ pub(super) enum Mismatch {
          `provisioner fleet store rename-account {0} NEW`"
     )]
     Account(String),
+    #[error(
+        "the platform's secrets were rotated without this broker, so it would accept revoked passwords: run \
+         `provisioner platform apply`"
+    )]
+    OutdatedSecrets,
 }
 
 impl Marker {
@@ -86,6 +93,9 @@ impl Marker {
 }
 
 pub(super) fn audit(facts: &Facts, accounts: &[Account]) -> Result<(), Mismatch> {
+    if facts.has_newer_secrets {
+        return Err(Mismatch::OutdatedSecrets);
+    }
     if facts.is_restoring {
         return Err(Mismatch::Restoring);
     }

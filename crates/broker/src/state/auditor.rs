@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use config::broker::BrokerConfig;
-use store::{Batch, Event, Listing, Range, Store};
+use config::platform::secrets_serial;
+use store::{Batch, Event, KeyValue, Listing, Range, Store};
 use tokio::time::{sleep, timeout};
 
 use super::audit::{Facts, Marker, Mismatch, RESTORING, STAMP, Stamp, audit};
@@ -77,7 +78,7 @@ impl Auditor {
         loop {
             let mut facts = self.in_directory(directory::read).await?;
             let listing = store.list().await.context("cannot read the store")?;
-            add_records(&mut facts, &listing)?;
+            self.add_records(&mut facts, &listing)?;
             // Another broker may have written the first marker between the two reads.
             if is_retry || self.audit(&facts).is_ok() {
                 return self.judge(&facts).map(|()| listing);
@@ -86,7 +87,7 @@ impl Auditor {
         }
     }
 
-    /// Checks that the store has not gone back in time. Returns whether an ID that it lacks certainly does not exist.
+    /// Checks that the store has not gone back in time, and has no newer secrets than the broker. Returns whether an ID that it lacks certainly does not exist.
     pub(crate) async fn confirm(&self, store: &Store) -> Result<bool> {
         let stamp = self.stamp(&mut Transaction::begin(store)).await?;
         Ok(stamp.is_none_or(|it| !it.is_incomplete))
@@ -134,7 +135,8 @@ impl Auditor {
 
     async fn inspect(&self, broker: &Broker) -> Result<()> {
         let mut facts = self.in_directory(directory::read).await?;
-        add_records(&mut facts, &broker.store.read(&[Range::key(STAMP)]).await?)?;
+        let ranges = [Range::key(STAMP), Range::key(secrets_serial::KEY)];
+        self.add_records(&mut facts, &broker.store.read(&ranges).await?)?;
         match self.audit(&facts) {
             Ok(()) => self.judge(&facts)?,
             // Only all records can tell.
@@ -219,10 +221,12 @@ impl Auditor {
     async fn stamp(&self, transaction: &mut Transaction<'_>) -> Result<Option<Stamp>> {
         let seen = self.seen().clone();
         let stamp: Option<Stamp> = transaction.get(STAMP).await?;
+        let serial = transaction.entry(secrets_serial::KEY).await?;
         let marker = seen.or_else(|| stamp.clone().map(|it| it.marker));
         let facts = Facts {
             markers: Vec::from_iter(marker),
             stamp,
+            has_newer_secrets: serial.is_some_and(|entry| self.is_newer_serial(&entry)),
             ..Facts::default()
         };
         self.judge(&facts).map(|()| facts.stamp)
@@ -257,17 +261,23 @@ impl Auditor {
         };
         tokio::task::spawn_blocking(run).await?
     }
-}
 
-fn add_records(facts: &mut Facts, listing: &Listing) -> Result<(), DatabaseError> {
-    for entry in &listing.entries {
-        facts.is_restoring |= entry.key == RESTORING;
-        if entry.key == STAMP {
-            facts.stamp = Some(decode(entry)?);
-        } else if let Some(name) = entry.key.strip_prefix(keys::CLUSTERS) {
-            facts.names.insert(name.to_owned());
-            facts.clusters.extend(decode::<Cluster>(entry));
-        }
+    fn is_newer_serial(&self, entry: &KeyValue) -> bool {
+        secrets_serial::is_outdated(self.config.secrets_serial, Some(&entry.value))
     }
-    Ok(())
+
+    fn add_records(&self, facts: &mut Facts, listing: &Listing) -> Result<(), DatabaseError> {
+        for entry in &listing.entries {
+            facts.is_restoring |= entry.key == RESTORING;
+            if entry.key == STAMP {
+                facts.stamp = Some(decode(entry)?);
+            } else if entry.key == secrets_serial::KEY {
+                facts.has_newer_secrets = self.is_newer_serial(entry);
+            } else if let Some(name) = entry.key.strip_prefix(keys::CLUSTERS) {
+                facts.names.insert(name.to_owned());
+                facts.clusters.extend(decode::<Cluster>(entry));
+            }
+        }
+        Ok(())
+    }
 }

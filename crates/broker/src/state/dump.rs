@@ -71,7 +71,7 @@ impl Dump {
         self.sha256 == other.sha256
     }
 
-    /// Leaves out the claims, which end with their broker, and the state of replication.
+    /// Leaves out the claims, which end with their broker, the state of replication, and the serial of the secrets.
     pub(crate) async fn take(store: &Store) -> Result<Self> {
         let mut records = BTreeMap::new();
         for entry in store
@@ -80,6 +80,7 @@ impl Dump {
             .entries
             .into_iter()
             .filter(|it| it.lease.is_none() && !it.key.starts_with(keys::REPLICATION))
+            .filter(|it| it.key != config::platform::secrets_serial::KEY)
         {
             let value = String::from_utf8(entry.value.into());
             let value = value.with_context(|| format!("the record {:?} is corrupt", entry.key))?;

@@ -271,6 +271,9 @@ pub(super) fn authenticate(
     now: SystemTime,
 ) -> Result<Caller, NotKnown> {
     let refused = |why: &'static str| Err(NotKnown::Refused(why.into()));
+    if tokens.has_outdated_secrets() {
+        return Err(NotKnown::NotReady(TokenRefused::OutdatedSecrets));
+    }
     let by_token = match bearer(headers) {
         None => None,
         Some(Err(why)) => return refused(why),

@@ -16,6 +16,7 @@ use config::ConfigErrors;
 use config::document::{self, Position};
 use config::error::{Fault, InvalidValue};
 use config::net::kinds::check_label;
+use config::platform::secrets_serial;
 use daemon::files::read_owners;
 use registry_client::hex::{from_hex, to_hex};
 use registry_client::token::ID_DIGITS;
@@ -28,7 +29,10 @@ pub(super) type Digest = [u8; 32];
 
 /// The operators' tokens, by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OperatorTokens(HashMap<String, OperatorToken>);
+pub struct OperatorTokens {
+    by_id: HashMap<String, OperatorToken>,
+    secrets_serial: u64,
+}
 
 /// One operator's token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +96,14 @@ impl OperatorTokens {
         }
         // Without the text, so that a report does not show the lines.
         match ConfigErrors::from_faults(file, "", faults) {
-            None => Ok(Self(tokens)),
+            None => Ok(Self {
+                by_id: tokens,
+                secrets_serial: text
+                    .lines()
+                    .filter_map(|line| line.strip_prefix(secrets_serial::LINE_PREFIX))
+                    .find_map(|serial| secrets_serial::parse(serial.as_bytes()))
+                    .unwrap_or_default(),
+            }),
             Some(errors) => Err(errors),
         }
     }
@@ -109,17 +120,17 @@ impl OperatorTokens {
     /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.by_id.len()
     }
 
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_id.is_empty()
     }
 
     pub(super) fn token(&self, id: &str) -> Option<&OperatorToken> {
-        self.0.get(id)
+        self.by_id.get(id)
     }
 }
 
@@ -161,6 +172,11 @@ impl OperatorsFile {
                 tracing::error!(%errors, "operator tokens not reloaded: the previous ones stay active");
             }
         }
+    }
+
+    /// Whether a rotation has replaced these tokens, given the serial that the store has.
+    pub fn is_outdated(&self, stored_serial: Option<&[u8]>) -> bool {
+        secrets_serial::is_outdated(self.tokens.load().secrets_serial, stored_serial)
     }
 
     /// Where it is.

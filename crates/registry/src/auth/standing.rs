@@ -7,6 +7,7 @@ use http::HeaderMap;
 
 use super::caller::Caller;
 use super::guard::{Guard, NotKnown, Peer, authenticate};
+use super::tokens::TokenRefused;
 
 /// Who was let in, and by what; an extension of the answers of watches. Holds the token, as the
 /// client does.
@@ -45,7 +46,7 @@ impl Standing {
         let certificate = admitted.peer.certificate.as_ref();
         match authenticate(tokens, certificate, &admitted.authorization, now) {
             Ok(caller) => caller == admitted.caller,
-            Err(NotKnown::NotReady(_)) => true,
+            Err(NotKnown::NotReady(why)) => why != TokenRefused::OutdatedSecrets,
             Err(NotKnown::Refused(why)) => {
                 tracing::info!(
                     caller = %admitted.caller.id,

@@ -29,12 +29,20 @@ pub trait TokenSource: Send + Sync + 'static {
     fn is_ready(&self) -> bool {
         true
     }
+
+    /// Gives it the operators' file, whose serial it compares with that of its store.
+    fn set_operators(&self, _file: Arc<OperatorsFile>) {}
+
+    /// Whether the operators' file is older than the store's secrets.
+    fn has_outdated_secrets(&self) -> bool {
+        false
+    }
 }
 
 /// Looks tokens up, the operators' and the tenants'.
 pub struct Tokens {
     tenants: Arc<dyn TokenSource>,
-    operators: Option<OperatorsFile>,
+    operators: Option<Arc<OperatorsFile>>,
 }
 
 /// Why a token stands for nobody.
@@ -49,17 +57,31 @@ pub enum TokenRefused {
     /// The tokens are not known yet.
     #[error("this router has not read the registry's store yet")]
     NotReady,
+    /// The platform's secrets were rotated without this router, so it cannot tell which credentials are valid.
+    #[error(
+        "this router has missed a rotation of the platform's secrets: use another router, and run `provisioner platform apply`"
+    )]
+    OutdatedSecrets,
 }
 
 impl Tokens {
     /// Looks into these two.
     pub fn new(tenants: Arc<dyn TokenSource>, operators: Option<OperatorsFile>) -> Self {
+        let operators = operators.map(Arc::new);
+        if let Some(file) = &operators {
+            tenants.set_operators(Arc::clone(file));
+        }
         Self { tenants, operators }
+    }
+
+    /// Whether no credential may be accepted, because this router has missed a rotation.
+    pub(super) fn has_outdated_secrets(&self) -> bool {
+        self.tenants.has_outdated_secrets()
     }
 
     /// The operators' file, if there is one.
     pub fn operators(&self) -> Option<&OperatorsFile> {
-        self.operators.as_ref()
+        self.operators.as_deref()
     }
 
     /// The holder of a token, by the clock at `now`.
