@@ -53,6 +53,8 @@ pub struct PlatformSpec {
     pub accounts: Vec<Account>,
     /// Who may reach the route registry, besides the edge hosts and the pool.
     pub registry_from: Option<Vec<IpRange>>,
+    /// The whole file as it is written, from which a plan lists the changed fields.
+    pub document: serde_json::Value,
 }
 
 declare_mapping! {
@@ -297,6 +299,7 @@ impl Mapping for PlatformSpec {
             provider: provider?,
             accounts: values(accounts?),
             registry_from: registry_from?,
+            document: f.to_json(),
         };
         listeners::check(f, &spec);
         listeners::warn_of_exposed_services(f, &spec);

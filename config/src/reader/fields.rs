@@ -114,6 +114,17 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// The whole mapping as it is written, without defaults.
+    pub(crate) fn to_json(&self) -> serde_json::Value {
+        let Mode::Read { entries, .. } = &self.0 else {
+            return serde_json::Value::Null;
+        };
+        let fields = entries
+            .iter()
+            .map(|entry| (entry.key.clone(), entry.value.to_json()));
+        fields.collect()
+    }
+
     /// Where the mapping begins.
     #[must_use]
     pub fn position(&self) -> Position {
