@@ -255,7 +255,7 @@ impl Guard {
 
 /// Why nobody is known to call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum NotKnown {
+pub(crate) enum NotKnown {
     /// The credential is missing or no good.
     Refused(Cow<'static, str>),
     /// It cannot be told yet.
@@ -264,7 +264,7 @@ pub(super) enum NotKnown {
 
 /// Who calls, by certificate or by token. Who shows both must be the same by both: it is not for us
 /// to choose.
-pub(super) fn authenticate(
+pub(crate) fn authenticate(
     tokens: &Tokens,
     certificate: Option<&Result<CertificateIdentity, NoIdentity>>,
     headers: &HeaderMap,

@@ -39,7 +39,13 @@ pub fn inventory<'a>(keys: impl IntoIterator<Item = &'a str>) -> Inventory {
             Some(Key::AcmeName) => found.acme_names += 1,
             Some(Key::Acme | Key::ClientCa | Key::EtcdUsers | Key::ReleasedPort(_)) => {}
             None => found.others += 1,
-            Some(Key::TicketSecrets | Key::TicketFresh | Key::StoreId | Key::StoreFormat | Key::SecretsSerial) => {}
+            Some(
+                Key::TicketSecrets
+                | Key::TicketFresh
+                | Key::StoreId
+                | Key::StoreFormat
+                | Key::SecretsSerial,
+            ) => {}
         }
     }
     found.routes = rules.len();

@@ -117,3 +117,61 @@ async fn what_stands_by_another_token_by_now_stays() {
     lab.settle().await;
     assert_eq!(lab.endpoints("x.a.example.org").await, ["10.0.1.1:1"]);
 }
+
+#[tokio::test]
+async fn a_router_that_missed_a_rotation_accepts_no_credential_and_writes_nothing() {
+    use std::sync::Arc;
+
+    use config::platform::secrets_serial::{KEY, LINE_PREFIX};
+
+    use crate::auth::guard::{NotKnown, authenticate};
+    use crate::auth::{OperatorsFile, TokenRefused, Tokens};
+    use crate::store::{Put, Transaction};
+
+    let lab = Lab::new().await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let set_own_serial =
+        |serial| std::fs::write(&file, format!("{LINE_PREFIX}{serial}\n")).unwrap();
+    set_own_serial(6);
+    let operators = OperatorsFile::open(file.path()).unwrap();
+    let tokens = Tokens::new(Arc::clone(&lab.registry) as _, Some(operators));
+    let is_outdated = || {
+        let result = authenticate(
+            &tokens,
+            None,
+            &http::HeaderMap::new(),
+            std::time::SystemTime::now(),
+        );
+        matches!(
+            result,
+            Err(NotKnown::NotReady(TokenRefused::OutdatedSecrets))
+        )
+    };
+    let write = async || {
+        lab.call(&operator(), "POST", "/v1/tokens", json!({"tenant": "a"}))
+            .await
+            .status
+    };
+    assert_eq!((is_outdated(), write().await), (false, 201));
+
+    // A write is refused even before the view has the serial.
+    lab.stop_following();
+    let serial = Put {
+        key: KEY.to_owned(),
+        value: "7".into(),
+        lease: None,
+    };
+    let transaction = Transaction {
+        puts: vec![serial],
+        ..Transaction::default()
+    };
+    lab.registry.store.commit(&transaction).await.unwrap();
+    assert_eq!(write().await, 503);
+    lab.follow_again();
+    lab.settle().await;
+    assert!(is_outdated());
+
+    set_own_serial(7);
+    tokens.operators().unwrap().reload();
+    assert_eq!((is_outdated(), write().await), (false, 201));
+}
