@@ -203,6 +203,9 @@ pub struct Target {
     /// Whether the next backup is the final one.
     #[serde(default)]
     pub is_being_deleted: bool,
+    /// For [`Driver::apply`]: the sealed order that the masters must store once the cluster has these hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<String>,
 }
 
 /// How to reach a worker that is abandoned.

@@ -25,7 +25,7 @@ use crate::model::record::Host;
 use crate::replication;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
-use crate::state::storage;
+use crate::state::{last_known, storage};
 use crate::storage::key::Key;
 
 /// A broker whose files have been read and checked.
@@ -171,6 +171,7 @@ impl Service {
         tokio::select! {
             () = stop => {}
             never = upkeep::keep(&broker, &auditor) => match never {},
+            never = last_known::keep(&broker) => match never {},
             never = workers::tick(&broker) => match never {},
             never = admin.serve(&broker) => match never {},
             never = listener::serve(api, self.tls, &config, api::routes(&broker, &auditor, self.logins)) => match never {},

@@ -7,4 +7,5 @@ pub(crate) mod database;
 pub mod key;
 
 pub mod mirror;
+pub mod sealed_order;
 pub(crate) mod view;

@@ -54,6 +54,27 @@ impl Site {
 }
 
 #[test]
+fn a_broker_that_missed_a_rotation_stops_and_starts_only_with_the_new_secrets() {
+    let site = Site::new();
+    let broker = site.broker();
+    let name = broker.client().create("a", "single");
+    until("the last known clusters", || {
+        ::broker::state::last_known::target(&broker.directory().join("state"), "a").ok()
+    });
+    site.put(config::platform::secrets_serial::KEY, &json!(7));
+    let order = json!({"service_id": "gatehouse-kubernetes", "plan_id": "single"});
+    let path = "/v2/service_instances/a/service_bindings/late?accepts_incomplete=true";
+    let response = broker.client().exchange("PUT", path, &order.to_string());
+    assert!(response.is_err() || site.get(&format!("binding/{name}/late")).is_null());
+    until("the broker to stop", || broker.process(|it| it.ended()));
+    broker.refuses_to_start("secrets were rotated without this broker");
+
+    broker.configure(json!({"secrets_serial": 7}));
+    broker.run();
+    broker.client().create_binding("a", "late");
+}
+
+#[test]
 fn two_brokers_share_the_work_and_one_takes_over_from_the_other() {
     let site = Site::new();
     let first = site.broker();

@@ -99,6 +99,7 @@ pub(crate) fn target(
             .map(|it| config.backups.directory.join(&cluster.name).join(&it.file)),
         is_being_deleted: cluster.operation.kind == OperationKind::Delete
             && cluster.operation.is_in_progress(),
+        order: None,
         hosts: contacted
             .filter_map(|it| Some((it.name.clone(), it.host.clone()?)))
             .collect(),

@@ -3,6 +3,7 @@
 //! Every call is a process of its own. It changes the leases under the directory's lock, and runs a hook under the host's lock
 //! alone. What a hook is about to do is recorded first, so a kill at any point leaves the host unavailable rather than dirty.
 
+mod adoption;
 mod directory;
 mod error;
 mod etcd;
@@ -208,6 +209,20 @@ impl Pool {
             leases.check_name(name)?;
             leases.quarantine(name, reason)
         })
+    }
+
+    /// Leases exactly these hosts to a cluster that already runs on them, each under its key. Returns those that it did not have.
+    ///
+    /// # Errors
+    /// If the pool lacks one of them, or another cluster has it and `may_take` is false.
+    pub(crate) fn adopt(
+        &self,
+        cluster: &str,
+        tenant: &str,
+        hosts: &[(String, Host)],
+        may_take: bool,
+    ) -> Result<Vec<String>, PoolError> {
+        self.update(|leases, _| adoption::adopt(leases, cluster, tenant, hosts, may_take))
     }
 
     /// The leases, in the format of their file.

@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 use std::fs::File;
 
 use anyhow::{Context as _, Result, ensure};
-use config::broker::BrokerConfig;
+use config::broker::{BrokerConfig, PlansFile};
 use config::plans::Size;
 use config::router::RegistryStore;
 use store::{Embedded, Range, Store};
 
+use super::adoption::{self, AdoptionReport, PresentedOrder};
 use super::audit::{Marker, Mismatch, RESTORING, STAMP, Stamp};
 use super::reconcile::{Found, reconcile, role_of};
 use super::{Dump, directory, storage};
+use crate::hosts::pool::{Pool, PoolError};
 use crate::hosts::provider::{Acquire, Provider};
-use crate::model::clock;
+use crate::model::clock::{self, Millis};
 use crate::model::record::{Binding, Cluster, Controls, Phase, Subject};
 use crate::storage::database::{DatabaseError, Transaction, decode, keys};
+use crate::storage::key::Key;
+use crate::storage::sealed_order;
 
 const CONFLICT: &str =
     "a running broker has changed the store: stop all brokers, and repeat the command";
@@ -158,6 +162,143 @@ impl<'a> Recovery<'a> {
             None,
         );
         transaction.commit().await?.context(CONFLICT).map(drop)
+    }
+
+    /// Records the clusters of these orders, and leases their hosts to them.
+    ///
+    /// `backup_time` is that of a store which has just been restored. A later order then replaces what the store and the pool
+    /// have, and [`Self::accept`] must follow. Without it, the store is current, and an order that contradicts it is refused.
+    ///
+    /// # Errors
+    /// If the store cannot be read or written.
+    pub async fn adopt(
+        &self,
+        presented: &[PresentedOrder],
+        backup_time: Option<Millis>,
+        key: &Key,
+        plans: &PlansFile,
+        pool: &Pool,
+    ) -> Result<AdoptionReport> {
+        let mut report = AdoptionReport::default();
+        let opened = presented
+            .iter()
+            .map(|order| (order.address, sealed_order::open(key, &order.sealed)));
+        let since = backup_time.unwrap_or(0);
+        for order in adoption::select(opened.collect(), since, &mut report.refused) {
+            let name = order.name.clone();
+            let adopted = self.adopt_one(order, backup_time.is_some(), plans, pool, &mut report);
+            if let Err(reason) = adopted.await? {
+                report.refused.push(format!("{name}: {reason}"));
+            }
+        }
+        Ok(report)
+    }
+
+    /// The inner error is the reason for a refusal.
+    async fn adopt_one(
+        &self,
+        order: Cluster,
+        is_store_older: bool,
+        plans: &PlansFile,
+        pool: &Pool,
+        report: &mut AdoptionReport,
+    ) -> Result<Result<(), String>> {
+        let mut transaction = Transaction::begin(&self.store);
+        let older: Option<Cluster> = transaction.get(&keys::cluster(&order.name)).await?;
+        let namesake = transaction
+            .instance(&order.account, &order.instance_id)
+            .await?;
+        let namesake = namesake.filter(|other| other.name != order.name);
+        let hosts_of = |cluster: &Cluster| {
+            Vec::from_iter(
+                cluster
+                    .slots
+                    .iter()
+                    .filter_map(|slot| Some(slot.host.as_ref()?.id.clone())),
+            )
+        };
+        if let Some(current) = older.as_ref().filter(|_| !is_store_older) {
+            if current.phase != Phase::Running {
+                return Ok(Err(
+                    "the broker has a record of it, and it is not running".to_owned()
+                ));
+            }
+            report
+                .adopted
+                .push(format!("{}: the broker already has its record", order.name));
+            report.hosts.extend(hosts_of(current));
+            return Ok(Ok(()));
+        }
+        if self
+            .config
+            .accounts
+            .iter()
+            .all(|account| account.name != order.account)
+        {
+            return Ok(Err(format!(
+                "its account {} is not in `accounts`: add it",
+                order.account
+            )));
+        }
+        if !order.release.bundle.exists() {
+            let version = order.release.version;
+            return Ok(Err(format!(
+                "the broker lacks the bundle of its release {version}: list that in `catalog.releases`"
+            )));
+        }
+        if let Some(other) = namesake
+            .as_ref()
+            .filter(|other| !is_store_older && other.phase != Phase::Deleted)
+        {
+            return Ok(Err(format!(
+                "the cluster {} has its instance ID now: delete that one first",
+                other.name
+            )));
+        }
+        let hosts = order
+            .slots
+            .iter()
+            .filter_map(|slot| Some((order.key_of(&slot.name), slot.host.clone()?)));
+        let leased = match pool.adopt(
+            &order.name,
+            &order.tenant,
+            &Vec::from_iter(hosts),
+            is_store_older,
+        ) {
+            Err(PoolError::Rejected(reason)) => return Ok(Err(reason)),
+            leased => leased?,
+        };
+        if let Some(mut other) = namesake {
+            // As when a deleted cluster's ID is ordered again.
+            other.instance_id = format!("{}.{}", other.instance_id, other.name);
+            transaction.put(
+                keys::instance(&other.account, &other.instance_id),
+                &other.name,
+                None,
+            );
+            transaction.put(keys::cluster(&other.name), &other, None);
+        }
+        let cluster = adoption::record_for(order, older.as_ref(), &plans.cluster);
+        transaction.put_cluster(older.as_ref(), &cluster);
+        transaction.commit().await?.context(CONFLICT)?;
+        let verb = if older.is_some() {
+            "updated"
+        } else {
+            "adopted"
+        };
+        report.adopted.push(format!(
+            "{}: {verb} as {:?} of the account {}, on {}",
+            cluster.name,
+            cluster.instance_id,
+            cluster.account,
+            hosts_of(&cluster).join(", ")
+        ));
+        report.hosts.extend(if is_store_older {
+            leased
+        } else {
+            hosts_of(&cluster)
+        });
+        Ok(Ok(()))
     }
 
     /// Gives an account's clusters to another account, and returns their number.

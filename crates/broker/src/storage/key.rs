@@ -89,6 +89,11 @@ impl Key {
         Ok(plaintext)
     }
 
+    /// The private keys, oldest first.
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &str> {
+        self.all.lines().rev()
+    }
+
     fn identities(&self) -> std::io::Result<IdentityFile<NoCallbacks>> {
         IdentityFile::from_buffer(self.all.as_bytes())
     }

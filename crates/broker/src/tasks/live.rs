@@ -18,8 +18,9 @@ use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject};
 use crate::model::situation::Situation;
 use crate::replication;
-use crate::storage::backups;
+use crate::state::adoption;
 use crate::storage::database::keys;
+use crate::storage::{backups, sealed_order};
 
 impl Backend for Claim<'_> {
     fn situation(&self) -> Situation<'_> {
@@ -111,7 +112,16 @@ impl Backend for Claim<'_> {
     }
 
     fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
-        self.broker.driver.apply(&self.target(desired), context)
+        let order = adoption::order_of(desired.cluster, desired.shape, desired.release);
+        let target = Target {
+            order: Some(sealed_order::seal(
+                &self.broker.key,
+                &order,
+                crate::model::clock::now(),
+            )),
+            ..self.target(desired)
+        };
+        self.broker.driver.apply(&target, context)
     }
 
     fn maintain(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {

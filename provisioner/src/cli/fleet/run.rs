@@ -8,10 +8,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use broker::admin::client::{BindingSelection, Client};
 use broker::driver::Target;
 use broker::model::record::{Binding, OperationState};
+use broker::state::last_known;
 use broker::storage::key::Key;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _};
 use config::broker::BrokerConfig;
+use daemon::output;
 
 use super::owner::become_owner;
 use crate::cli::scope::{Ordered, Scope};
@@ -83,7 +85,18 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
         COMMANDS.join(", ")
     );
     let client = Client::new(config.state.clone());
-    let target = client.target(&args.cluster)?;
+    // An operator needs kubectl most when the platform is broken, and a kubeconfig depends on nothing in the store.
+    let needs_store = words[0] != "kubeconfig";
+    let target = match client.target(&args.cluster) {
+        Err(error) if !needs_store && !client.fleet().is_ok_and(|fleet| fleet.store_connected) => {
+            let target = last_known::target(&config.state, &args.cluster).context(error)?;
+            output::complain(
+                "warning: the broker or its store is unavailable, so the cluster's last known hosts are used\n",
+            );
+            target
+        }
+        target => target?,
+    };
     if let Some(own) = &config.replication
         && matches!(words[0], "restore" | "volume")
     {
@@ -118,12 +131,15 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
     }
     let revoked = Revoked {
         prefix: Binding::CREDENTIAL_PREFIX,
-        except: client.credentials(&target.name)?,
+        except: match needs_store {
+            true => client.credentials(&target.name)?,
+            false => Vec::new(),
+        },
     };
     // A broker of an earlier version does not list them.
-    let bindings = client
-        .bindings(&BindingSelection::Cluster(target.name.clone(), None))
-        .unwrap_or_default();
+    let selection = BindingSelection::Cluster(target.name.clone(), None);
+    let bindings = needs_store.then(|| client.bindings(&selection).ok());
+    let bindings = bindings.flatten().unwrap_or_default();
     let ordered = Ordered {
         bindings: bindings
             .into_iter()

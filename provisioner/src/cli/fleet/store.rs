@@ -6,14 +6,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use broker::admin::client::{Client, ClientError};
-use broker::state::{Dump, Recovery};
+use broker::hosts::pool::Pool;
+use broker::state::{Dump, PresentedOrder, Recovery};
+use broker::storage::key::Key;
 use clap::Subcommand;
-use config::broker::BrokerConfig;
+use config::broker::{BrokerConfig, PlansFile};
+use config::pool::PoolFile;
 use daemon::files::Replacement;
 use daemon::output;
 
 use crate::cli::terminal::agreed;
 use crate::cli::{FAILED, OK};
+use crate::model::input::read_as;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -49,6 +53,13 @@ pub(super) enum Command {
     ///
     /// Until then, the broker refuses to report an unknown ID as deleted.
     Resolve,
+    /// Record the clusters whose sealed orders are on standard input; stop the broker first
+    #[command(hide = true)]
+    Adopt {
+        /// The time of the backup that the store was just restored from, in milliseconds since 1970
+        #[arg(long)]
+        backup_time: Option<u64>,
+    },
     /// Give an account's clusters to another account; stop the brokers first
     RenameAccount {
         /// Account that ordered the clusters
@@ -98,6 +109,7 @@ async fn execute(command: &Command, config: &BrokerConfig) -> Result<u8> {
             "This broker takes over. Check each cluster's backups with `provisioner fleet status CLUSTER`.\n".to_owned()
         }
         Command::Accept { dry_run, yes } => return accept(config, *dry_run, *yes).await,
+        Command::Adopt { backup_time } => adopt(config, *backup_time).await?,
         Command::Resolve => {
             client.resolve_store()?;
             "The broker reports unknown IDs as deleted.\n".to_owned()
@@ -129,6 +141,23 @@ async fn accept(config: &BrokerConfig, dry_run: bool, yes: bool) -> Result<u8> {
         "Accepted the store and paused the fleet. Start the broker, and follow \"After accepting\" in docs/operator/broker/broker-store.md.\n",
     )?;
     Ok(OK)
+}
+
+/// Returns the report as JSON.
+async fn adopt(config: &BrokerConfig, backup_time: Option<u64>) -> Result<String> {
+    let presented: Vec<PresentedOrder> = serde_json::from_reader(std::io::stdin().lock())?;
+    let recovery = open(config).await?;
+    let pool = crate::cli::pool::file_of(&config.provider).and_then(Result::ok);
+    let pool = Pool(read_as(
+        &pool.context("only clusters on the pool's hosts can be adopted")?,
+        PoolFile::parse,
+    )?);
+    let key = Key::load(&config.backups.key)?;
+    let plans = read_as(&config.plans, PlansFile::parse)?;
+    let report = recovery
+        .adopt(&presented, backup_time, &key, &plans, &pool)
+        .await?;
+    Ok(serde_json::to_string(&report)?)
 }
 
 /// Root first becomes the broker's user, who must own the new files and whose SSH keys the provider may need.

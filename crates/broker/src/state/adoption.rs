@@ -1,0 +1,206 @@
+//! Gives a running cluster its record back, from the sealed order on its masters. Pure.
+//!
+//! No host is believed about its owner or its cluster. An order counts only if a broker of this platform has sealed it, and only
+//! if it comes from a host that it lists as a master. The broker seals an order before it releases any host that the order omits,
+//! so of two orders that list the same host, the newer one is right.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use config::broker::{Release, Template};
+use serde::{Deserialize, Serialize};
+
+use crate::driver::in_file;
+use crate::model::clock::Millis;
+use crate::model::record::{Cluster, Drift, Phase, Settings, Shape, Slot, Stage, Volumes};
+use crate::storage::sealed_order::OpenedOrder;
+
+/// What one host has stored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PresentedOrder {
+    /// The address of that host in the pool.
+    pub address: IpAddr,
+    /// The text of its file.
+    pub sealed: String,
+}
+
+/// The result of an adoption.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AdoptionReport {
+    /// A line for each cluster that was adopted.
+    pub adopted: Vec<String>,
+    /// A line for each order that was not used, with the reason.
+    pub refused: Vec<String>,
+    /// The pool's hosts that the broker may not be able to log in to yet.
+    pub hosts: Vec<String>,
+}
+
+/// The record that a cluster has once its hosts match `shape` and `release`, without its history and its backups.
+pub(crate) fn order_of(cluster: &Cluster, shape: &Shape, release: &Release) -> Cluster {
+    let joined = |slot: &Slot| Slot {
+        host: slot.host.clone(),
+        stage: Stage::Joined,
+        ..Slot::new(slot.name.clone(), slot.role, slot.initial_size)
+    };
+    let mut operation = cluster.operation.clone();
+    operation.succeed();
+    Cluster {
+        phase: Phase::Running,
+        shape: shape.clone(),
+        release: release.clone(),
+        slots: in_file(cluster, shape).map(joined).collect(),
+        operation,
+        is_installed: true,
+        is_settled: true,
+        is_rolling_back: false,
+        former_instance_id: None,
+        restore_from: None,
+        previous_shape: None,
+        target_release: None,
+        settings: None,
+        kept_hosts: Vec::new(),
+        losses: Vec::new(),
+        history: Vec::new(),
+        progress: None,
+        health: None,
+        check_at: 0,
+        drift: Drift::None,
+        backups: Vec::new(),
+        volumes: Volumes::default(),
+        attempts: BTreeMap::new(),
+        upgrade: None,
+        reconfiguration: None,
+        maintenance: None,
+        sweep_at: None,
+        purge_at: None,
+        ..cluster.clone()
+    }
+}
+
+/// The newest order of each cluster that was sealed at `since` or later, oldest first. `opened` has the address that each came from.
+pub(super) fn select(
+    opened: Vec<(IpAddr, Option<OpenedOrder>)>,
+    since: Millis,
+    refused: &mut Vec<String>,
+) -> Vec<Cluster> {
+    let mut newest = BTreeMap::<String, OpenedOrder>::new();
+    for (address, order) in opened {
+        let Some(order) = order else {
+            refused.push(format!(
+                "{address}: its order is damaged, or was not sealed by this platform"
+            ));
+            continue;
+        };
+        let mut masters = order
+            .cluster
+            .slots
+            .iter()
+            .filter(|slot| slot.role.is_master());
+        if !masters.any(|slot| {
+            slot.host
+                .as_ref()
+                .is_some_and(|host| host.address == address)
+        }) {
+            refused.push(format!(
+                "{address}: it has the order of {}, but is not one of its masters",
+                order.cluster.name
+            ));
+            continue;
+        }
+        let known = newest.get(&order.cluster.name);
+        if order.sealed_at >= since && known.is_none_or(|other| other.sealed_at < order.sealed_at) {
+            newest.insert(order.cluster.name.clone(), order);
+        }
+    }
+    let mut orders = Vec::from_iter(newest.into_values());
+    orders.sort_by_key(|order| order.sealed_at);
+    orders.into_iter().map(|order| order.cluster).collect()
+}
+
+/// The record for an order. It keeps the backups of an older record of the same cluster.
+pub(super) fn record_for(order: Cluster, older: Option<&Cluster>, shared: &Template) -> Cluster {
+    let mut cluster = Cluster {
+        // No broker has this build, so the next rollout of settings applies them, and registers the cluster's routes again.
+        settings: Some(Settings {
+            build: "adopted".to_owned(),
+            shared: shared.clone(),
+        }),
+        ..order
+    };
+    if let Some(older) = older {
+        cluster.backups = older.backups.clone();
+        cluster.volumes = older.volumes.clone();
+        cluster.volumes.request = None;
+        cluster.history = older.history.clone();
+        cluster.losses = older.losses.clone();
+    }
+    cluster
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+    use crate::model::record::SlotState;
+
+    fn order(name: &str, sealed_at: Millis) -> OpenedOrder {
+        let running = fixtures::running();
+        let mut cluster = order_of(&running, &running.shape, &running.release);
+        cluster.name = name.to_owned();
+        cluster.slots_created = sealed_at as u32;
+        OpenedOrder { sealed_at, cluster }
+    }
+
+    fn address(order: &OpenedOrder, is_master: bool) -> IpAddr {
+        let mut slots = order.cluster.slots.iter();
+        let slot = slots
+            .find(|slot| slot.role.is_master() == is_master)
+            .unwrap();
+        slot.host.as_ref().unwrap().address
+    }
+
+    #[test]
+    fn an_order_counts_only_from_one_of_its_masters() {
+        let order = order("k1", 5);
+        let stranger = [203, 0, 113, 1].into();
+        for (from, is_used) in [
+            (address(&order, true), true),
+            (address(&order, false), false),
+            (stranger, false),
+        ] {
+            let mut refused = Vec::new();
+            let selected = select(vec![(from, Some(order.clone()))], 0, &mut refused);
+            assert_eq!(
+                (selected.len(), refused.len()),
+                if is_used { (1, 0) } else { (0, 1) },
+                "{from}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_newest_order_of_a_cluster_wins_and_none_from_before_the_backup() {
+        let orders =
+            [("k1", 30), ("k1", 20), ("k2", 25), ("k3", 9)].map(|(name, time)| order(name, time));
+        let opened = orders.map(|order| (address(&order, true), Some(order)));
+        let selected = select(opened.into(), 10, &mut Vec::new());
+        let selected = Vec::from_iter(
+            selected
+                .iter()
+                .map(|it| (it.name.as_str(), it.slots_created)),
+        );
+        assert_eq!(selected, [("k2", 25), ("k1", 30)]);
+    }
+
+    #[test]
+    fn an_order_lists_no_host_that_is_about_to_be_released() {
+        let mut cluster = fixtures::running();
+        let states = [SlotState::Leaving, SlotState::Dead, SlotState::Releasing];
+        for (slot, state) in cluster.slots[1..].iter_mut().zip(states) {
+            slot.state = state;
+        }
+        let order = order_of(&cluster, &cluster.shape, &cluster.release);
+        let names = Vec::from_iter(order.slots.iter().map(|slot| slot.name.as_str()));
+        assert_eq!(names, ["master-1", "worker-5"]);
+    }
+}
