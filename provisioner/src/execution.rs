@@ -250,7 +250,9 @@ fn install(
         owner: None,
         source: Source::Text(String::new()),
     };
-    let marked = [component.name].into_iter().chain(change.outdates.iter().copied());
+    let marked = [component.name]
+        .into_iter()
+        .chain(change.outdates.iter().copied());
     let mut files = Vec::from_iter(marked.map(marker));
     for file in &change.write {
         files.push(new_file(site, keys, file)?);

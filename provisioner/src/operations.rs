@@ -23,6 +23,7 @@ mod restore;
 pub(crate) mod status;
 mod verify;
 
+pub(crate) use self::apply::apply_with_order;
 pub use self::apply::{Applied, ApplyOptions, apply};
 pub use self::certificates::{
     finish_ca_rotation, finish_service_account_rotation, renew, rotate_encryption,

@@ -145,8 +145,9 @@ impl Driver for Provisioner {
             is_unattended: true,
             ..ApplyOptions::default()
         };
-        Session::open(self, target, context)?
-            .run(|it| operations::apply(&wanted, &options, it).map(drop))
+        Session::open(self, target, context)?.run(|it| {
+            operations::apply_with_order(&wanted, &options, it, target.order.as_deref()).map(drop)
+        })
     }
 
     fn maintain(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {

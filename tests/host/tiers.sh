@@ -82,7 +82,7 @@ subject() {
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner provisioner-agent gatehouse' ;;
-        fast) needs=openssl:openssl crates='config terminal daemon deletion tenant-api certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
+        fast) needs='openssl:openssl openssh-client:ssh-keygen' crates='config terminal daemon deletion tenant-api certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use clap::{Args, Subcommand, ValueEnum as _};
+use clap::{Args, Subcommand};
 use config::cluster::{Host, Ssh};
 use config::plans::Size;
 use config::platform::PlatformSpec;
@@ -26,6 +26,7 @@ use crate::model::input::read_as;
 use crate::model::plan::Approval;
 use crate::operations::platform::{self, Options, Secret, renewal};
 use crate::operations::{self, ApplyOptions, Departures, Environment, Wanted};
+use crate::planning::survey::platform::rotation;
 
 #[derive(Debug, Args)]
 pub(super) struct PlatformArgs {
@@ -112,8 +113,19 @@ enum Command {
     Restore {
         #[command(flatten)]
         from: backup::BackupFile,
+        /// Replace all of the backup's secrets, as after a break-in. It is implied if the restore finds that they were replaced before
+        #[arg(long)]
+        rotate: bool,
         #[command(flatten)]
         apply: ApplyArgs,
+    },
+    /// Manage a running cluster again that the broker has no record of
+    ///
+    /// The cluster's owner and hosts are read from the order that the broker has sealed and stored on its masters. You need SSH
+    /// access to those hosts. A restore does this by itself for the masters that it can reach.
+    Adopt {
+        /// Name in `pool.hosts` of one of the cluster's masters, or of its only host
+        host: String,
     },
     /// Show certificate expiry, and renew certificates
     #[command(subcommand)]
@@ -156,8 +168,8 @@ struct NoFile {}
 
 #[derive(Debug, Args)]
 struct ChangeArgs {
-    /// Remove this lost edge host, which is no longer in the file, without connecting to it. For `restore`, also an address that
-    /// responds, but is no longer an old edge host's. May be repeated
+    /// Remove this lost edge host, which is no longer in the file, without connecting to it. If etcd has no quorum without these
+    /// hosts, it is rebuilt from a remaining member. Also takes an address that responds, but is no longer a lost host's. May be repeated
     #[arg(long, value_name = "HOST")]
     abandon: Vec<String>,
     /// Leave out this host, which is down and will return. It is cut off from the others until an `apply` includes it. May be repeated
@@ -253,9 +265,19 @@ impl PlatformArgs {
         Ok(platform::status(&wanted, &environment)?)
     }
 
-    fn apply(&self, args: &ApplyArgs, backup: Option<&backup::BackupFile>) -> Result<u8> {
+    fn apply(
+        &self,
+        args: &ApplyArgs,
+        backup: Option<&backup::BackupFile>,
+        rotates: bool,
+    ) -> Result<u8> {
         let (wanted, environment) = self.open(args.yes)?;
-        let mut options = args.change.options(&[])?;
+        let secrets = if rotates {
+            all_secrets(&wanted)?
+        } else {
+            Vec::new()
+        };
+        let mut options = args.change.options(&secrets)?;
         let backup = backup.map(|it| it.backup(&wanted)).transpose()?;
         (options.platform.backup, options.force_lock) = (backup, args.force_lock);
         let result = operations::apply(&wanted, &options, &environment);
@@ -268,26 +290,32 @@ impl PlatformArgs {
 
     fn rotate(&self, args: &ApplyArgs, secrets: &[Secret], all: bool) -> Result<u8> {
         let (wanted, environment) = self.open(args.yes)?;
-        let mut secrets = if all {
-            Secret::value_variants()
+        let secrets = if all {
+            all_secrets(&wanted)?
         } else {
-            secrets
-        }
-        .to_vec();
-        if all && wanted.source()?.spec.pool.is_none() {
-            output::complain("warning: the SSH key on your provider's hosts is not replaced\n");
-            secrets.retain(|it| *it != Secret::SshKey);
-        }
+            secrets.to_vec()
+        };
         let mut options = args.change.options(&secrets)?;
         options.force_lock = args.force_lock;
         let code = exit_code(platform::rotate(&wanted, &options, &environment))?;
         if code == OK {
-            output::print(
-                "The secrets are replaced. Earlier backups of the platform still have the old ones.\n",
-            )?;
+            output::print(match wanted.source()?.spec.backups {
+                Some(_) => "The secrets are replaced.\n",
+                None => {
+                    "The secrets are replaced. Earlier backups have the old ones: run `provisioner platform backup create`.\n"
+                }
+            })?;
         }
         Ok(code)
     }
+}
+
+fn all_secrets(wanted: &Wanted) -> Result<Vec<Secret>> {
+    let secrets = rotation::all_secrets(wanted.source()?);
+    if !secrets.contains(&Secret::SshKey) {
+        output::complain("warning: the SSH key on your provider's hosts is not replaced\n");
+    }
+    Ok(secrets.into_iter().collect())
 }
 
 pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
@@ -304,8 +332,16 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             let (plan, problems) = super::plan::with_json_error(planned, &args.file, *json)?;
             return super::plan::report(Scope::Platform, &plan, &problems, true, *json);
         }
-        Command::Apply(apply) => return args.apply(apply, None),
-        Command::Restore { from, apply } => return args.apply(apply, Some(from)),
+        Command::Apply(apply) => return args.apply(apply, None, false),
+        Command::Restore {
+            from,
+            rotate,
+            apply,
+        } => return args.apply(apply, Some(from), *rotate),
+        Command::Adopt { host } => {
+            let (wanted, environment) = args.open(false)?;
+            return exit_code(platform::adopt(&wanted, host, &environment));
+        }
         Command::Rotate {
             secrets,
             all,

@@ -149,7 +149,12 @@ impl Step {
                             | NodeChange::Delete
                             | NodeChange::DeleteUnlisted
                     )
-                    | Action::Etcd(EtcdChange::Leave { .. } | EtcdChange::Prune(_))
+                    | Action::Etcd(
+                        EtcdChange::Leave { .. }
+                            | EtcdChange::Prune(_)
+                            | EtcdChange::SetAside
+                            | EtcdChange::Rebuild
+                    )
                     | Action::RemoveManifest(_)
                     | Action::Addon(_, AddonChange::Remove)
             ),

@@ -276,7 +276,7 @@ fn shared(shared: Shared) -> File {
 }
 
 /// Path of an authority's certificate on every host that needs it.
-fn authority(authority: Authority) -> &'static str {
+pub(crate) fn authority(authority: Authority) -> &'static str {
     layout::shared(Shared::AuthorityCertificate(authority))
 }
 
@@ -318,7 +318,7 @@ fn nth(network: &IpRange, n: u32) -> IpAddr {
 }
 
 /// An address as it stands in a URL, with a port.
-fn at(address: IpAddr, port: u16) -> String {
+pub(crate) fn at(address: IpAddr, port: u16) -> String {
     std::net::SocketAddr::new(address, port).to_string()
 }
 

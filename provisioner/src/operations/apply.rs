@@ -26,11 +26,13 @@ use crate::host::environment::{Environment, Event};
 use crate::host::site::Site;
 use crate::model::error::Error;
 use crate::model::target::Remedy;
+use crate::phases::platform::adoption;
 use crate::planning::survey::Wanted;
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
-/// etcd's members while none of them answered, is found later than at first. Migrations take a round for each stage.
-const MOST_ROUNDS: usize = 10;
+/// etcd's members while none of them answered, is found later than at first. Migrations take a round for each stage, and so
+/// does a rotation of the platform's CAs, of which two can be pending after a restore.
+const MOST_ROUNDS: usize = 14;
 
 /// Options of [`apply`].
 #[derive(Clone, Debug, Default)]
@@ -65,9 +67,31 @@ pub fn apply(
     options: &ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<Applied, Error> {
+    apply_with_order(wanted, options, environment, None)
+}
+
+/// As [`apply`]. Once the cluster has the hosts of the spec, its masters also store the broker's sealed `order`.
+pub(crate) fn apply_with_order(
+    wanted: &Wanted,
+    options: &ApplyOptions,
+    environment: &Environment<'_>,
+    order: Option<&str>,
+) -> Result<Applied, Error> {
     let mut reconciler =
         Reconciler::connect(wanted, options.with_deprecated_fields(), environment)?;
-    let applied = reconciler.run(Rotation::Nothing)?;
+    let result = reconciler.run(Rotation::Nothing);
+    // The broker releases hosts only after these two results, so a stored order never lists a released host.
+    if let (
+        Some(order),
+        Ok(_)
+        | Err(Error::Incomplete {
+            is_rest_done: true, ..
+        }),
+    ) = (order, &result)
+    {
+        adoption::store_order(&reconciler.site, order)?;
+    }
+    let applied = result?;
     // Not after a rotation or a restore, which it must not cut short.
     wait_until_serving(wanted, &reconciler.site).context("all changes are applied")?;
     Ok(applied)
@@ -76,7 +100,8 @@ pub fn apply(
 /// Waits for the platform's routers, or for a cluster's route and pod network.
 pub(super) fn wait_until_serving(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
     if wanted.platform.is_some() {
-        return platform::status::wait(wanted, site);
+        platform::status::wait(wanted, site)?;
+        return platform::scheduled::await_current_backup(wanted, site);
     }
     if let Some(edge) = &site.edge {
         health::routes::wait_for_api(site, edge);

@@ -1,11 +1,14 @@
 //! The operations that only the platform has. Its hosts are managed like those of a cluster, with other components.
 
+mod adoption;
 pub(crate) mod audit;
 mod deprecated;
 mod manifests;
 mod options;
+mod outdated;
 mod rehearsal;
 pub(crate) mod renewal;
+pub(super) mod run_marker;
 pub(crate) mod scheduled;
 pub(super) mod status;
 mod usage;
@@ -21,6 +24,7 @@ use broker::model::infrastructure::OffsiteBackup;
 use config::cluster::Host;
 use config::platform::PlatformSpec;
 
+pub use self::adoption::adopt;
 pub use self::audit::{AuditEntry, audit_log};
 #[allow(deprecated, reason = "callers get the warning")]
 pub use self::deprecated::{WantedPlatform, apply, maintain};
@@ -28,16 +32,14 @@ pub(crate) use self::manifests::with_installed_bundles;
 pub use self::options::Options;
 pub use self::rehearsal::rehearse;
 pub use self::status::{PlatformStatus, status};
-use super::apply::{Reconciler, Rotation, wait_until_serving};
 use super::backup::Recipients;
 use crate::backup::destination;
 use crate::backup::platform::offsite::Repository;
-pub use crate::backup::platform::offsite::Snapshot;
+pub use crate::backup::platform::offsite::{ScheduledBackup, Snapshot};
 use crate::backup::platform::{self as archive, Header};
 use crate::host::environment::{CancelToken, Environment};
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
-use crate::model::pki::rotation::Step;
 pub use crate::model::plan::action::{OffsiteRepository, PlatformBackup};
 use crate::model::plan::{Plan, View};
 use crate::model::problem::Problem;
@@ -78,18 +80,7 @@ pub fn rotate(
     options: &super::ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<(), Error> {
-    let mut reconciler =
-        Reconciler::connect(wanted, options.with_deprecated_fields(), environment)?;
-    if options.platform.rotate.contains(&Secret::Cas) {
-        for step in [Step::Trust, Step::Use, Step::Forget] {
-            reconciler.options.platform.changes_trust = step != Step::Use;
-            let result = reconciler.run(Rotation::Authorities(step));
-            result.map_err(|it| it.followed_by("The old CAs may still be trusted: run `provisioner platform rotate cas` again."))?;
-        }
-    } else {
-        reconciler.run(Rotation::Nothing)?;
-    }
-    Ok(wait_until_serving(wanted, &reconciler.site).context("all secrets are replaced")?)
+    super::apply(wanted, options, environment).map(drop)
 }
 
 /// Connects to all hosts but those that are left out.
@@ -289,7 +280,19 @@ pub fn snapshots(
     repository: &OffsiteRepository,
     cancel: &CancelToken,
 ) -> Result<Vec<Snapshot>, Error> {
-    Ok(Repository::open(repository, cancel)?.snapshots()?)
+    let backups = scheduled_backups(repository, cancel)?;
+    Ok(backups.into_iter().map(|backup| backup.snapshot).collect())
+}
+
+/// The same, each with what it says of its platform. The backups of a superseded platform precede those of its successor.
+///
+/// # Errors
+/// As [`snapshots`].
+pub fn scheduled_backups(
+    repository: &OffsiteRepository,
+    cancel: &CancelToken,
+) -> Result<Vec<ScheduledBackup>, Error> {
+    Ok(Repository::open(repository, cancel)?.backups()?)
 }
 
 /// Reads a whole backup, and checks it against the file. Returns when it was taken.

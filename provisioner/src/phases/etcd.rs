@@ -7,6 +7,7 @@ mod conflicts;
 pub(crate) mod data;
 pub(crate) mod defragment;
 mod membership;
+pub(crate) mod recovery;
 mod snapshot;
 
 use std::net::IpAddr;

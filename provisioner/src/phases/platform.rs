@@ -3,10 +3,14 @@
 //! Data is copied first, then the [`Record`] says so on every host, and only then does a process use it. An interrupted run
 //! therefore repeats a copy only while nobody has changed its target.
 
+pub(crate) mod adoption;
 mod broker;
 mod broker_plan;
 pub(crate) mod pool;
+mod revocation;
 mod secrets;
+
+use std::ops::ControlFlow;
 
 use agent::call::Call;
 use agent::component::{Content, File};
@@ -17,6 +21,7 @@ use config::cluster::Host;
 use config::platform::FILES;
 
 pub(crate) use self::broker::{FLEET, fleet_query, report, wait_for_rollouts};
+pub(crate) use self::revocation::stored_secrets_serials;
 use super::{Phase, authorities, bundle, etcd, guard, nodes, record};
 use crate::backup::platform as archive;
 use crate::host::site::Site;
@@ -41,9 +46,12 @@ const BROKER_FILES: &str = "broker-files";
 /// The one that shows the roles of the routers' etcd user.
 const ROUTER_ROLES: &str = "router-roles";
 
+/// This file exists on the masters from a run's first step to its last.
+pub(crate) const RUN_MARKER: &str = "/var/lib/gatehouse/platform-run.json";
+
 /// What each master is asked, by name.
 pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
-    let files = [Record::PATH, KNOWN_HOSTS, SSH_KEY];
+    let files = [Record::PATH, KNOWN_HOSTS, SSH_KEY, RUN_MARKER];
     let files = files.map(|path| (path.to_owned(), Call::File(path.to_owned())));
     let shell = |script: String| Call::Command(vec!["sh".to_owned(), "-c".to_owned(), script]);
     let checks = [
@@ -76,7 +84,8 @@ pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
         ),
     ];
     let checks = checks.map(|(name, call)| (name.to_owned(), call));
-    files.into_iter().chain(checks)
+    let others = revocation::queries().chain([etcd::recovery::query()]);
+    files.into_iter().chain(checks).chain(others)
 }
 
 /// Whether an uploaded bundle has lost files. The query that lists them is named after its directory.
@@ -99,33 +108,7 @@ pub(crate) fn plan(view: &View<'_>, part: &PlatformPart) -> Plan {
     it.record(Phase::Inventory, |_| {});
     bundle::plan(Phase::Bundle, view, &mut it.plan);
     let first = it.plan.steps.len();
-    it.returning_hosts();
-    it.guards();
-    it.keys();
-    if it.platform().has_etcd {
-        etcd::plan(Phase::Etcd, view, &mut it.plan);
-        if etcd::is_asleep(view) {
-            return Plan {
-                is_partial: true,
-                ..it.plan
-            };
-        }
-        it.router_user();
-    }
-    it.everywhere(Phase::Setup);
-    it.store();
-    it.routers();
-    it.brokers();
-    it.retire_secrets();
-    it.bindings();
-    it.admission();
-    it.departures();
-    it.revoke_ssh_keys();
-    if let Some(applied) = part.run.applied.clone() {
-        it.record(Phase::Cleanup, |it| (it.fields, it.edits) = applied);
-    }
-    // Last, because a host that the operator cannot log in to either ends the run.
-    it.reinstalled_hosts();
+    it.plan.is_partial = it.add_steps().is_break();
     // One host at a time, so that a bad binary or setting stops at the first.
     it.plan.steps[first..]
         .iter_mut()
@@ -142,6 +125,55 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// Breaks where the remaining steps depend on what the hosts report after these.
+    fn add_steps(&mut self) -> ControlFlow<()> {
+        let has_etcd = self.platform().has_etcd;
+        self.returning_hosts();
+        self.guards();
+        self.keys();
+        if has_etcd {
+            if etcd::recovery::plan(Phase::Etcd, &self.view, &mut self.plan) {
+                return ControlFlow::Break(());
+            }
+            etcd::plan(Phase::Etcd, &self.view, &mut self.plan);
+            if etcd::is_asleep(&self.view) {
+                return ControlFlow::Break(());
+            }
+            self.router_user();
+        }
+        self.everywhere(Phase::Setup);
+        self.backup_ssh_key()?;
+        let ca_stage = self.platform().record.ca_stage();
+        let has_tried_unbinding = self.platform().record.rotation.has_tried_unbinding;
+        self.store();
+        self.routers();
+        self.brokers();
+        self.retire_secrets();
+        self.outdate_absent_hosts();
+        if !has_tried_unbinding {
+            self.bindings();
+        }
+        self.client_ca();
+        self.admission();
+        self.departures();
+        self.revoke_ssh_keys();
+        if let Some(applied) = self.part.run.applied.clone() {
+            self.record(Phase::Cleanup, |it| (it.fields, it.edits) = applied);
+        }
+        if ca_stage.is_some() {
+            self.record(Phase::Cleanup, |it| {
+                it.rotation.ca_stages.remove(0);
+            });
+        }
+        self.locked_out_hosts();
+        // These are last, because a broken cluster, or a host that the operator cannot log in to either, ends the run.
+        if self.platform().record.rotation.ca_stages.is_empty() {
+            self.bindings();
+        }
+        self.reinstalled_hosts();
+        ControlFlow::Continue(())
+    }
+
     fn platform(&self) -> Platform {
         self.part.platform.clone()
     }
@@ -333,21 +365,6 @@ impl Planner<'_> {
         }
     }
 
-    fn bindings(&mut self) {
-        for account in self.part.run.unbind.clone() {
-            let what = format!("revoke the bindings of {account}");
-            self.step(
-                Phase::Broker,
-                &what,
-                "they were made with its old password",
-                Change::Unbind(account),
-            );
-            if let Some(step) = self.plan.steps.last_mut() {
-                step.interrupts = Some("all that uses their kubeconfigs".to_owned());
-            }
-        }
-    }
-
     fn admission(&mut self) {
         let platform = self.platform();
         let rotation = &platform.record.rotation;
@@ -423,6 +440,16 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             add,
             remove,
         } => pool::change_keys(site, host, logins, add, remove),
+        Change::RegainHosts {
+            hosts,
+            key,
+            is_exclusive,
+        } => pool::regain(site, host, hosts, key, *is_exclusive),
+        Change::AdoptClusters { hosts, since, key } => {
+            adoption::adopt_changed_clusters(site, host, hosts, *since, key)
+        }
+        Change::AcceptStore => broker::accept_store(site, host),
+        Change::RotateClientCa(registries) => revocation::rotate_client_ca(site, host, registries),
         Change::AskHosts(logins) => pool::ask_hosts(site, host, logins),
         Change::RestoreRegistry => {
             let create = ["install", "-dm700", "-ogatehouse", "-ggatehouse", STATE];

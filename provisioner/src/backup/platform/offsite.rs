@@ -3,6 +3,7 @@
 //! A snapshot has what a backup file has, at the paths where it was staged.
 
 mod ledger;
+mod origin;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,6 +18,9 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 pub(crate) use self::ledger::Ledger;
+pub(crate) use self::origin::Origin;
+pub use self::origin::ScheduledBackup;
+use self::origin::TaggedSnapshot;
 use super::Header;
 use crate::backup::restic::{self, Restic};
 use crate::backup::store::{
@@ -47,6 +51,9 @@ pub(crate) struct Content<'a> {
     pub excluded: &'a [String],
     /// The file among them that is read back.
     pub header: &'a str,
+    pub origin: Origin,
+    /// The number of clusters that are not deleted.
+    pub clusters: usize,
 }
 
 /// One scheduled backup.
@@ -130,23 +137,19 @@ impl Repository {
         Ok(found)
     }
 
-    /// Oldest first. It fails if the newest generation cannot be read, so that an old backup is never taken for the latest.
-    pub(crate) fn snapshots(&self) -> Result<Vec<Snapshot>> {
+    /// Ordered by the platform's generation, then by time. It fails if the newest generation cannot be read, so that an old backup is never taken for the latest.
+    pub(crate) fn backups(&self) -> Result<Vec<ScheduledBackup>> {
         let mut all = Vec::new();
         for (restic, listed) in self.generations()?.into_iter().rev() {
-            let described = listed.and_then(|_| {
-                restic::summary::<Vec<Snapshot>>(&restic.run(&[
-                    "snapshots",
-                    "--no-lock",
-                    "--json",
-                ])?)
-            });
+            let described = listed.and_then(|_| describe(&restic));
             match described {
                 Err(_) if !all.is_empty() => {}
                 described => all = [described?, all].concat(),
             }
         }
-        Ok(all)
+        let mut backups = Vec::from_iter(all.iter().map(TaggedSnapshot::to_backup));
+        backups.sort_by_key(|backup| backup.generation.unwrap_or(0));
+        Ok(backups)
     }
 
     /// The generation that has a backup.
@@ -203,7 +206,7 @@ impl Repository {
                 ..Ledger::default()
             };
         }
-        self.examine(ledger, keep, now)?;
+        self.examine(ledger, content.origin, keep, now)?;
         let restic = self.0.with_generation(ledger.generation);
         restic.run(&["unlock"])?;
         // Every host has the same files, with other inodes.
@@ -215,6 +218,8 @@ impl Repository {
             "--ignore-inode",
             "--ignore-ctime",
         ];
+        let tags = content.origin.tags(content.clusters);
+        backup.extend(["--tag", &tags]);
         backup.extend(content.excluded.iter().flat_map(|it| ["--exclude", it]));
         backup.extend(content.paths);
         let id = restic::summary::<Stored>(&restic.run(&backup)?)?.snapshot_id;
@@ -227,20 +232,26 @@ impl Repository {
             "the repository does not return what was stored: check its storage"
         );
         ledger.is_suspect = false;
+        ledger.origin = content.origin;
         self.expire(ledger, keep, now)
             .context("the backup is stored, but the expired ones were not deleted")?;
         Ok(id)
     }
 
     /// Checks the current generation, and starts the next one if it is damaged.
-    fn examine(&self, ledger: &mut Ledger, keep: Duration, now: u64) -> Result<()> {
+    /// It fails before anything is written if a later platform uses the repository.
+    fn examine(&self, ledger: &mut Ledger, origin: Origin, keep: Duration, now: u64) -> Result<()> {
         let mut restic = self.0.with_generation(ledger.generation);
         // After a restore or a crash, the ledger is older than the repository.
         while let Some(later) = self.later_generation(ledger.generation)? {
             ledger.start_generation(later, now);
             restic = self.0.with_generation(later);
         }
-        let adopted = adopt_snapshots(&restic, ledger);
+        let adopted = match unknown_snapshots(&restic, ledger) {
+            Ok(unknown) => Ok(adopt_snapshots(&unknown, ledger, origin)?),
+            Err(error) => Err(error),
+        };
+        let unchecked_generation = adopted.is_err().then_some(ledger.generation);
         let mut schedule = ledger.schedule;
         let due = schedule.advance(now, ledger::DAY_SECONDS, CHECK_PARTS);
         let parts = if ledger.is_suspect {
@@ -257,6 +268,9 @@ impl Repository {
                 store::check_replacement_rate(&ledger.retired, now).context(cause)?;
                 ledger.start_generation(successor, now);
             }
+        }
+        if unchecked_generation == Some(ledger.generation) {
+            adopt_snapshots(&unknown_snapshots(&restic, ledger)?, ledger, origin)?;
         }
         ledger.schedule = schedule;
         Ok(())
@@ -306,23 +320,28 @@ impl Repository {
     }
 }
 
-/// Adds the listed snapshots to the ledger. It never removes one, because a listing may be incomplete.
-fn adopt_snapshots(restic: &Restic, ledger: &mut Ledger) -> Result<()> {
-    #[derive(Deserialize)]
-    struct Described {
-        id: String,
-        time: String,
-    }
+fn describe(restic: &Restic) -> Result<Vec<TaggedSnapshot>> {
+    restic::summary(&restic.run(&["snapshots", "--no-lock", "--json"])?)
+}
+
+/// The listed snapshots that the ledger lacks. Another platform's are always among them.
+fn unknown_snapshots(restic: &Restic, ledger: &Ledger) -> Result<Vec<TaggedSnapshot>> {
     let listed = restic.snapshots()?.unwrap_or_default();
     if listed.iter().all(|id| ledger.snapshots.contains_key(id)) {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    for Described { id, time } in
-        restic::summary::<Vec<_>>(&restic.run(&["snapshots", "--no-lock", "--json"])?)?
-    {
+    let mut snapshots = describe(restic)?;
+    snapshots.retain(|snapshot| !ledger.snapshots.contains_key(&snapshot.id));
+    Ok(snapshots)
+}
+
+/// Adds snapshots to the ledger, unless one is from a later platform. It never removes one, because a listing may be incomplete.
+fn adopt_snapshots(unknown: &[TaggedSnapshot], ledger: &mut Ledger, origin: Origin) -> Result<()> {
+    origin.ensure_current(unknown)?;
+    for TaggedSnapshot { id, time, .. } in unknown {
         let time =
-            parse_time(&time).with_context(|| format!("the snapshot {id} has an invalid time"))?;
-        ledger.snapshots.entry(id).or_insert(time);
+            parse_time(time).with_context(|| format!("the snapshot {id} has an invalid time"))?;
+        ledger.snapshots.insert(id.clone(), time);
     }
     Ok(())
 }

@@ -143,13 +143,29 @@ fn rehearse(args: &PlatformArgs, backup: &BackupFile, scratch: &std::path::Path)
 
 fn list(wanted: &Wanted, place: &Place, json: bool) -> Result<String> {
     let repository = platform::offsite_repository(wanted, place.from.as_deref())?;
-    let snapshots = platform::snapshots(&repository, &CancelToken::default())?;
+    let backups = platform::scheduled_backups(&repository, &CancelToken::default())?;
     if json {
-        return Ok(serde_json::to_string_pretty(&snapshots)? + "\n");
+        return Ok(serde_json::to_string_pretty(&backups)? + "\n");
     }
+    let newest_secrets = backups
+        .iter()
+        .filter_map(|backup| backup.secrets_serial)
+        .max();
+    let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |it| it.to_string());
+    let rows = backups.into_iter().map(|backup| {
+        let is_replaced = backup.secrets_serial.unwrap_or(0) < newest_secrets.unwrap_or(0);
+        let secrets = if is_replaced { "replaced" } else { "newest" };
+        [
+            backup.snapshot.id,
+            backup.snapshot.time,
+            number(backup.generation),
+            number(backup.clusters),
+            secrets.to_owned(),
+        ]
+    });
     Ok(table::table(
-        ["ID", "TIME"],
-        snapshots.into_iter().map(|it| [it.id, it.time]),
+        ["ID", "TIME", "GENERATION", "CLUSTERS", "SECRETS"],
+        rows,
     ))
 }
 

@@ -40,6 +40,7 @@ fn no_fault_overwrites_a_running_broker_or_discards_the_snapshot_early() {
             is_shared: true,
             has_pool: true,
         },
+        PlatformChange::AcceptStore,
     ];
     let steps = changes.map(|change| step("m1", Action::Platform(change)));
     let hosts = Recording::of(&[], 1).scripted(|call, _| {

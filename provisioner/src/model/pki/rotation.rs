@@ -21,6 +21,7 @@ use super::encryption::{self, Key};
 use super::keyring::{
     Keyring, KeyringError, is_public_half, new_authority, new_service_account_key,
 };
+use crate::model::render::platform::CaStage;
 
 /// A step from the old to the new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +34,18 @@ pub(crate) enum Step {
     Forget,
 }
 
+impl From<CaStage> for Step {
+    fn from(stage: CaStage) -> Self {
+        match stage {
+            CaStage::TrustNew => Self::Trust,
+            CaStage::SignWithNew => Self::Use,
+            CaStage::RemoveOld => Self::Forget,
+        }
+    }
+}
+
 /// What a list becomes. Whoever has gone further already stays there.
-pub(super) fn after<T, E>(
+pub(crate) fn after<T, E>(
     step: Step,
     mut items: Vec<T>,
     is_newest_first: bool,

@@ -100,6 +100,28 @@ pub(crate) enum PlatformChange {
         /// Public keys.
         remove: Vec<String>,
     },
+    /// The pool's hosts get the broker's key: through any key that the broker has had, or else through the operator's SSH access.
+    RegainHosts {
+        /// The hosts, each with the broker's login.
+        hosts: Vec<(Host, Login)>,
+        /// The broker's public key.
+        key: String,
+        /// Whether every other key of a broker is removed from them.
+        is_exclusive: bool,
+    },
+    /// The records and leases of the clusters that were ordered or changed after the backup are read from their masters.
+    AdoptClusters {
+        /// The pool's hosts, each with the broker's login.
+        hosts: Vec<(Host, Login)>,
+        /// The time of the backup, in seconds since 1970.
+        since: u64,
+        /// The broker's public key.
+        key: String,
+    },
+    /// The broker's store is corrected by what exists, and becomes the current one.
+    AcceptStore,
+    /// The secret of the routers' client CAs is replaced, through the first of these route registries that responds.
+    RotateClientCa(Vec<String>),
     /// The pool's hosts say which cluster they belong to, and those that are not free are quarantined.
     AskHosts(BTreeMap<String, Login>),
     /// The route registry's store is filled from that data.
@@ -185,6 +207,12 @@ pub(crate) enum EtcdChange {
     ReadKeys,
     /// Members that are there are waited for.
     Wake,
+    /// It starts a member that may be damaged, and succeeds also if that keeps failing.
+    TryStart,
+    /// Its member is stopped and its data directory renamed, so that it joins again.
+    SetAside,
+    /// Its member becomes the only one, and keeps its data.
+    Rebuild,
     /// The host is added as a learner.
     Join,
     /// The learner gets its vote.

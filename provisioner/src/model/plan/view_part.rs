@@ -66,8 +66,12 @@ pub(crate) struct PlatformRun {
     pub keys: BTreeMap<String, String>,
     /// Clusters that need not admit a new router.
     pub skip: Vec<String>,
-    /// Accounts whose bindings are revoked.
-    pub unbind: Vec<String>,
+    /// The text that tells the hosts of this run before its first step.
+    pub marker: String,
+    /// When the backup was taken, in seconds since 1970.
+    pub backup_time: u64,
+    /// Leased hosts of the pool that are up, and reject the broker.
+    pub locked_out: Vec<String>,
     /// Clean hosts of the pool that were enrolled, but reject the broker.
     pub reinstalled: Vec<String>,
     /// The host whose broker runs the tasks.

@@ -17,7 +17,7 @@ use config::platform::{FILES, PlatformSpec};
 use config::ports::{self, ETCD_CLIENT};
 use serde_json::{Value, json};
 
-pub(crate) use self::record::{Edit, Fields, Record, Rotation, SshKey, Store};
+pub(crate) use self::record::{CaStage, Edit, Fields, Record, Rotation, SshKey, Store};
 pub(crate) use self::router::{REGISTRY_ETCD_USER, etcd_config};
 use super::{
     Context, at, authority, client, empty, etcd, item, live, nodeguard, server, shared, text,
@@ -96,6 +96,8 @@ pub(crate) struct Source {
     pub(crate) has_unbind: bool,
     /// Whether it can run on several hosts, take off-site backups, and use a retired backup key.
     pub(crate) has_replication: bool,
+    /// Whether it has [`Capability::SecretsSerial`](linking::capability::Capability::SecretsSerial).
+    pub(crate) has_secrets_serial: bool,
 }
 
 /// Never its secrets.

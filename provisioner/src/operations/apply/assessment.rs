@@ -57,7 +57,9 @@ pub(super) fn assess(
         let unused = options.platform.unused(&survey.view, &assessment.plan);
         assessment.problems.extend(unused);
     }
-    if matches!(stage.requested_rotation, Rotation::Authorities(_)) {
+    let platform = survey.view.part.platform();
+    let has_ca_stages = platform.is_some_and(|it| !it.record.rotation.ca_stages.is_empty());
+    if has_ca_stages || matches!(stage.requested_rotation, Rotation::Authorities(_)) {
         // A worker that misses one step of a CA rotation would be cut off by the next.
         assessment.expendable.clear();
     }

@@ -15,6 +15,7 @@ use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::plan::{Plan, Step, View};
 use crate::model::target::Remedy;
+use crate::operations::platform;
 use crate::planning::planner;
 
 impl Reconciler<'_> {
@@ -66,6 +67,7 @@ impl Reconciler<'_> {
             journal.finish()?;
         }
         write_inventory(self.site.environment, view)?;
+        platform::run_marker::remove(&self.site, view)?;
         for step in deferred {
             stage.setbacks.get_or_insert_default().deferred(step);
         }
@@ -98,6 +100,7 @@ impl Reconciler<'_> {
             }
             approval => approval.map(|()| (plan, view.hosts_to_reset()))?,
         };
+        platform::run_marker::write(site, view)?;
         options.platform.announce(site, view, &plan);
         write_inventory(environment, view)?;
         site.add(&leaving)

@@ -63,6 +63,9 @@ impl<'a> Reconciler<'a> {
         let keys = KeyStore::of(&view);
         // The rounds that start etcd or switch WireGuard would not distribute the new keys.
         if !etcd::is_asleep(&view) && !isolation::is_between_stages(&view) {
+            if let Some(stage) = view.part.platform().and_then(|it| it.record.ca_stage()) {
+                rotate_keys(Rotation::Authorities(stage.into()), site, &keys, &mut view)?;
+            }
             let requested = std::mem::take(&mut stage.pending_rotation);
             if matches!(requested, Rotation::Certificates) {
                 stage.renew_before = Some(view.known.now);

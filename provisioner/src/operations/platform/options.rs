@@ -6,16 +6,20 @@ use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 
-use super::{audit, usage};
-use crate::backup::platform::{self as archive, Header};
+use super::{audit, outdated, usage};
+use crate::backup::platform as archive;
 use crate::host::site::Site;
+use crate::model::catalog::parse_time;
 use crate::model::plan::action::{PlatformBackup, PlatformChange};
 use crate::model::plan::{Action, Plan, PlatformPart, PlatformRun, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::render::platform::{Record, Source};
 use crate::operations::backup::KeyPair;
+use crate::phases::etcd::recovery;
 use crate::phases::platform::report;
+use crate::planning::survey::platform::pending::{self, RunMarker};
 use crate::planning::survey::platform::review::{Review, Usage};
+use crate::planning::survey::platform::rotation::{self, RotationRequest};
 use crate::planning::survey::platform::secrets::{self, Secret};
 use crate::planning::survey::platform::{edits, state};
 
@@ -28,8 +32,6 @@ pub struct Options {
     pub new_passwords: Vec<String>,
     /// Secrets that are replaced.
     pub rotate: BTreeSet<Secret>,
-    /// Whether the clusters need another list of CAs.
-    pub(crate) changes_trust: bool,
     /// Hosts that are down, and are left as they are.
     pub without: BTreeSet<String>,
     /// Whether those accounts' service bindings are revoked.
@@ -73,7 +75,13 @@ impl Options {
             !self.revoke_bindings || source.has_unbind,
             "the platform's bundle is too old for --revoke-bindings: set `bundle` to a new one"
         );
-        if let Some(header) = &header {
+        let mut request = RotationRequest {
+            secrets: self.rotate.clone(),
+            new_passwords: self.new_passwords.clone(),
+            revokes_bindings: self.revoke_bindings,
+        };
+        pending::add_unrecorded_request(view, &record, &mut request);
+        if let Some((backup, header)) = self.backup.as_ref().zip(header.as_ref()) {
             if record.routers.is_empty() {
                 usage::ensure_lost(site, view, &header.record)?;
             }
@@ -81,6 +89,21 @@ impl Options {
                 "The backup is from {}. Keep the lost hosts off until they are reinstalled.",
                 header.taken
             ));
+            let has_backups_secrets = record.operator_token == header.record.operator_token;
+            if has_backups_secrets
+                && source.has_replication
+                && !record.has_broker()
+                && !request.secrets.contains(&Secret::Token)
+                && let Some(evidence) = outdated::evidence(site, view, &source, backup, header)?
+            {
+                site.environment.notice(&format!(
+                    "The backup's secrets have been replaced: {evidence}. The restore generates new ones, so every account needs its new password."
+                ));
+                request.secrets = rotation::all_secrets(&source);
+            }
+        }
+        if recovery::survivor(view).is_some() {
+            usage::ensure_abandoned_are_off(site, view)?;
         }
         let first = state::platform(view, &source, record.clone()).broker.name;
         let broker = view
@@ -92,6 +115,10 @@ impl Options {
         if let Some((broker, usage)) = broker.zip(usage.as_ref()).filter(|_| !self.has_run) {
             reviewed.reinstalled =
                 usage::reinstalled(site, view, &broker.host.name, &source, usage)?;
+            // Only a rotation or a restore changes the key that a leased host must have.
+            if record.generation > 0 || !record.rotation.former_ssh_keys.is_empty() {
+                reviewed.locked_out = usage::locked_out(site, &broker.host.name, &source, usage);
+            }
         }
         let fleet = broker
             .filter(|_| record.has_shared_broker)
@@ -100,26 +127,33 @@ impl Options {
             .as_ref()
             .map(|it| BTreeSet::from_iter(it.clusters.iter().map(|it| it.account.as_str())));
         let mut changed = record.clone();
-        self.change_secrets(&mut changed, view, header.as_ref())?;
-        secrets::complete_secrets(&mut changed, &source.spec, used.as_ref(), backup_key);
+        if changed.ssh_key.is_none() {
+            let of_backup = || header.as_ref()?.record.ssh_key.clone();
+            let old = secrets::installed_ssh_key(view, &changed).or_else(of_backup);
+            changed.ssh_key = Some(old.map_or_else(secrets::new_ssh_key, Ok)?);
+        }
         changed.absent.extend(self.without.iter().cloned());
+        rotation::prepare_round(&mut changed, &request, view, &source, backup_key)?;
+        secrets::complete_secrets(&mut changed, &source.spec, used.as_ref(), backup_key);
         record.change(|it| *it = changed);
         // They may have old secrets when they return.
         view.peers.retain(|it| !self.without.contains(&it.name));
-        let accounts = match self.rotate.contains(&Secret::Passwords) {
-            true => record.passwords.keys().cloned().collect(),
-            false => self.new_passwords.clone(),
+        let marker = RunMarker {
+            abandon: view.abandoned.clone(),
+            skip: self.skip.iter().cloned().collect(),
+            request,
+            record_serial: record.serial,
         };
         let platform = state::platform(view, &source, record);
         let run = PlatformRun {
+            marker: serde_json::to_string(&marker)?,
             backup: self.backup.clone(),
+            backup_time: header
+                .as_ref()
+                .and_then(|it| parse_time(&it.taken))
+                .unwrap_or(0),
             keys: header.map(|it| it.keys).unwrap_or_default(),
             skip: self.skip.clone(),
-            unbind: if self.revoke_bindings {
-                accounts
-            } else {
-                Vec::new()
-            },
             leader: fleet.and_then(|it| Some(it.infrastructure.leader()?.to_owned())),
             without: self.without.clone(),
             ..reviewed
@@ -130,7 +164,10 @@ impl Options {
 
     fn check(&self, view: &View<'_>, source: &Source, record: &Record) -> Result<()> {
         if !self.rotate.is_empty() {
-            ensure!(record.has_broker(), super::NOT_INSTALLED);
+            ensure!(
+                record.has_broker() || record.is_restoring,
+                super::NOT_INSTALLED
+            );
             ensure!(
                 source.has_replication,
                 "the platform's bundle is too old for `rotate`: set `bundle` to a new one"
@@ -143,7 +180,7 @@ impl Options {
             );
             ensure!(
                 2 * view.masters().count() > view.spec.masters.len(),
-                "without these hosts etcd has no quorum: bring one back, or restore a backup on new hosts"
+                "without these hosts etcd has no quorum: bring one back. If they are lost, remove them from the file and use `--abandon HOST` for each"
             );
             let is_left = |it: &config::cluster::Host| !self.without.contains(&it.name);
             ensure!(
@@ -154,29 +191,6 @@ impl Options {
         Ok(())
     }
 
-    fn change_secrets(
-        &self,
-        record: &mut Record,
-        view: &View<'_>,
-        backup: Option<&Header>,
-    ) -> Result<()> {
-        if record.ssh_key.is_none() {
-            let old =
-                secrets::installed_ssh_key(view, record).or_else(|| backup?.record.ssh_key.clone());
-            record.ssh_key = Some(old.map_or_else(secrets::new_ssh_key, Ok)?);
-        }
-        if !self.new_passwords.is_empty() {
-            record
-                .passwords
-                .retain(|name, _| !self.new_passwords.contains(name));
-            record.locked_password.clear();
-        }
-        record.rotation.ca_serial += u32::from(self.changes_trust);
-        self.rotate
-            .iter()
-            .try_for_each(|it| secrets::replace(record, *it, backup_key))
-    }
-
     /// Logs the first plan that is approved.
     pub(crate) fn announce(&mut self, site: &Site<'_>, view: &View<'_>, plan: &Plan) {
         if view.part.platform().is_none() || std::mem::replace(&mut self.is_logged, true) {
@@ -185,7 +199,8 @@ impl Options {
         let name =
             |it: &Secret| clap::ValueEnum::to_possible_value(it).map(|it| it.get_name().to_owned());
         let mut words = vec![match (&self.backup, self.rotate.is_empty()) {
-            (Some(_), _) => "platform restore".to_owned(),
+            (Some(_), true) => "platform restore".to_owned(),
+            (Some(_), false) => "platform restore --rotate".to_owned(),
             (None, true) => "platform apply".to_owned(),
             (None, false) => format!(
                 "platform rotate {}",
@@ -239,6 +254,11 @@ impl Options {
             let what = "the kubeconfigs of their bindings stay valid: to revoke them, run `provisioner fleet unbind --account ACCOUNT`";
             problems.push(Code::Broker.at("accounts", false, what));
         }
+        let replaces_secrets = !self.rotate.is_empty() || !self.new_passwords.is_empty();
+        if replaces_secrets && !self.without.is_empty() && !source.has_secrets_serial {
+            let what = "the platform's bundle is too old to disable a host that misses a rotation, and that host would accept the old secrets: keep it off the network until `apply` includes it";
+            problems.push(Code::Broker.at("--without", false, what));
+        }
         let mut hosts = source.spec.pool.iter().flat_map(|it| &it.value.hosts);
         if self.rotate.contains(&Secret::SshKey)
             && (source.spec.pool.is_none() || hosts.any(|it| it.ssh.key.is_some()))
@@ -263,13 +283,9 @@ impl Options {
 
     /// Forgets what this plan has done, so that the next round does not repeat it.
     pub(crate) fn consume(&mut self, plan: &Plan) {
-        // A partial plan has stored the new passwords, but has not reached the broker.
-        if !plan.is_partial || !self.revoke_bindings {
-            self.new_passwords.clear();
-            self.rotate.clear();
-        }
-        // A partial plan changes no CA.
-        self.changes_trust &= plan.is_partial;
+        // Every plan starts with the record, which has the rest of the rotation.
+        self.new_passwords.clear();
+        self.rotate.clear();
         if !plan.is_partial {
             (self.backup, self.has_run) = (None, true);
         }
@@ -284,10 +300,11 @@ impl Options {
             .steps
             .iter()
             .any(|it| matches!(it.action, Action::Platform(PlatformChange::RollOut { .. })));
+        let takes_addresses = self.backup.is_some() || recovery::survivor(view).is_some();
         let abandoned = view
             .abandoned
             .iter()
-            .filter(|name| self.backup.is_none() || name.parse::<IpAddr>().is_err())
+            .filter(|name| !takes_addresses || name.parse::<IpAddr>().is_err())
             .filter(|name| view.leaving.iter().all(|it| it.name != **name));
         let abandoned = abandoned.map(|it| {
             (
@@ -298,7 +315,7 @@ impl Options {
         let skipped = self
             .skip
             .iter()
-            .filter(|_| !rolls_out && view.leaving.is_empty());
+            .filter(|_| !rolls_out && view.leaving.is_empty() && !plan.is_partial);
         let skipped = skipped.map(|it| (it, "`--skip` has no effect: the routers do not change"));
         abandoned
             .chain(skipped)

@@ -71,7 +71,14 @@ pub fn rehearse(
         source: wanted.source()?,
         cancel,
     };
-    report("secrets", secrets(&header));
+    let is_outdated = super::outdated::has_later_rotation(backup, &header, cancel)?;
+    let remark = match is_outdated {
+        true => {
+            "; they have been rotated since, so a restore generates new ones and needs your SSH access to the pool's hosts"
+        }
+        false => "",
+    };
+    report("secrets", secrets(&header).map(|summary| summary + remark));
     report("route registry", unpacked.registry());
     if unpacked.source.spec.pool.is_some() {
         report("pool", unpacked.leases());

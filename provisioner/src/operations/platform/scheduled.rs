@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::process::Command;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use agent::component::Shared;
 use agent::edge::{REGISTRY_FILE, copy_stable};
@@ -13,13 +13,17 @@ use agent::layout;
 use anyhow::{Context as _, Result, ensure};
 use broker::admin::client::Client;
 use broker::model::infrastructure::OffsiteBackup;
+use broker::model::record::Phase;
 use config::broker::PlansFile;
 use config::platform::OffsiteBackups;
 use daemon::timestamp::{rfc3339, unix_seconds};
 
-use crate::backup::platform::offsite::{Content, FROZEN, HEADER, Ledger, Repository, STAGE};
+use crate::backup::platform::offsite::{
+    Content, FROZEN, HEADER, Ledger, Origin, Repository, STAGE,
+};
 use crate::backup::platform::{BACKUPS, FORMAT, Header, PROVISIONER};
 use crate::host::environment::CancelToken;
+use crate::host::site::Site;
 use crate::model::input::read_as;
 use crate::model::plan::action::OffsiteRepository;
 use crate::model::render::platform::broker::{CONFIG, PLANS, POOL, SSH_DIRECTORY};
@@ -27,9 +31,13 @@ use crate::model::render::platform::{
     BROKER_USER, BUNDLES, ROUTER_USER, Record, STORE_CONFIG, Store, offsite,
 };
 use crate::model::untrusted;
+use crate::phases::platform::report;
+use crate::planning::survey::Wanted;
 
 /// After a failure, unless the interval is shorter.
 const RETRY_SECONDS: u64 = 600;
+/// How long a command waits for the backup that follows it.
+const BACKUP_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Takes a backup if one is due and this host's broker leads. Returns whether it has.
 pub(crate) fn run() -> Result<bool> {
@@ -64,7 +72,14 @@ pub(crate) fn run() -> Result<bool> {
     let changed = fs::metadata(directory)
         .and_then(|it| it.modified())
         .map_or(0, unix_seconds);
-    let Some(config) = config.filter(|_| is_due(&state, changed, fleet.now)) else {
+    // `take` reports a record that cannot be read.
+    let record = read_record().ok();
+    if record.as_ref().is_some_and(|record| record.is_restoring) {
+        return Ok(false);
+    }
+    let is_behind =
+        state.error.is_none() && record.is_some_and(|record| is_behind(&state, &record));
+    let Some(config) = config.filter(|_| is_behind || is_due(&state, changed, fleet.now)) else {
         return Ok(false);
     };
     let mut ledger: Ledger = serde_json::from_value(state.ledger.take()).unwrap_or_default();
@@ -80,6 +95,64 @@ pub(crate) fn run() -> Result<bool> {
     state.taken = result.is_ok().then_some(fleet.now).or(state.taken);
     client.record_offsite_backup(state)?;
     result.and(cleaned).map(|()| true)
+}
+
+fn origin(record: &Record) -> Origin {
+    Origin {
+        generation: record.generation,
+        secrets_serial: record.secrets_serial,
+        is_rotating: !record.rotation.remaining_work().is_empty(),
+    }
+}
+
+/// Whether a rotation, a restore or a rebuild of etcd has been completed since the last scheduled backup. Pure.
+pub(super) fn is_behind(state: &OffsiteBackup, record: &Record) -> bool {
+    let current = origin(record);
+    let ledger: Ledger = serde_json::from_value(state.ledger.clone()).unwrap_or_default();
+    !current.is_rotating && !record.is_restoring && ledger.origin != current
+}
+
+/// On the operator's machine: waits for the backup that follows a rotation or a recovery. The timer takes it in any case, so a
+/// failure is only a warning.
+pub(crate) fn await_current_backup(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
+    let source = wanted.source()?;
+    if source.spec.backups.is_none() || !source.has_secrets_serial {
+        return Ok(());
+    }
+    let record = super::read_record(site)?;
+    if origin(&record) == Origin::default() {
+        return Ok(());
+    }
+    let first_host = super::leader(site, &record)?;
+    let mut failure = None;
+    let is_settled = site
+        .poll(&first_host, "a new off-site backup", BACKUP_TIMEOUT)
+        .until(|| {
+            let leader = super::leader(site, &record)?;
+            let Ok(fleet) = report(site, &leader) else {
+                return Ok(false);
+            };
+            let state = fleet.infrastructure.offsite_backup.unwrap_or_default();
+            let is_behind = is_behind(&state, &record);
+            failure = state.error.filter(|_| is_behind);
+            if !is_behind || failure.is_some() {
+                return Ok(true);
+            }
+            site.run(
+                &leader,
+                &["systemctl", "start", "--no-block", offsite::SERVICE],
+                "",
+            )?;
+            Ok(false)
+        })?;
+    let problem = failure.or_else(|| (!is_settled).then(|| "it is not complete yet".to_owned()));
+    if let Some(problem) = problem {
+        site.environment.notice(&format!(
+            "warning: no off-site backup has the platform's current secrets ({}): see `provisioner platform status`",
+            untrusted::line(&problem)
+        ));
+    }
+    Ok(())
 }
 
 /// `changed`: when the settings or their files were last written. Pure.
@@ -141,10 +214,20 @@ fn take(config: OffsiteBackups, client: &Client, ledger: &mut Ledger, now: u64) 
         copy_stable(REGISTRY_FILE, &format!("{registry}/registry.redb"))?;
     }
     // The records come first, so that the leases and the backups have all that they name.
+    let records = client.back_up_store()?;
     write(
         &format!("{STAGE}/broker.json"),
-        &serde_json::to_vec(&client.back_up_store()?)?,
+        &serde_json::to_vec(&records)?,
     )?;
+    // A record that this version cannot read must not prevent the backup.
+    let clusters = records
+        .cluster_records()
+        .map_or(records.clusters(), |clusters| {
+            clusters
+                .iter()
+                .filter(|cluster| cluster.phase != Phase::Deleted)
+                .count()
+        });
     if fs::exists(POOL)? {
         run_as(
             "root",
@@ -164,6 +247,8 @@ fn take(config: OffsiteBackups, client: &Client, ledger: &mut Ledger, now: u64) 
         paths: &[STAGE, FROZEN, SSH_DIRECTORY, BUNDLES],
         excluded: &excluded,
         header: HEADER,
+        origin: origin(&header.record),
+        clusters,
     };
     repository.add(&content, keep, ledger, now).map(drop)
 }
@@ -181,10 +266,23 @@ fn clean() -> Result<()> {
     run_as("root", &["rm", "-rf", STAGE])
 }
 
-fn header() -> Result<Header> {
-    let read = |path: &str| fs::read_to_string(path).with_context(|| format!("cannot read {path}"));
+fn read(path: &str) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {path}"))
+}
+
+fn read_record() -> Result<Record> {
     // serde's error may quote a secret.
-    let record: Option<Record> = serde_json::from_str(&read(Record::PATH)?).ok();
+    serde_json::from_str(&read(Record::PATH)?)
+        .ok()
+        .with_context(|| {
+            format!(
+                "{} is damaged, or from a newer provisioner than that of the platform's bundle",
+                Record::PATH
+            )
+        })
+}
+
+fn header() -> Result<Header> {
     let keys = Shared::ALL
         .map(layout::shared)
         .map(|it| Ok((it.to_owned(), read(it)?)));
@@ -194,12 +292,7 @@ fn header() -> Result<Header> {
     Ok(Header {
         format: FORMAT,
         taken: rfc3339(SystemTime::now()),
-        record: record.with_context(|| {
-            format!(
-                "{} is damaged, or from a newer provisioner than that of the platform's bundle",
-                Record::PATH
-            )
-        })?,
+        record: read_record()?,
         keys: keys.into_iter().collect::<Result<_>>()?,
         bundles: releases
             .map(|it| (it.bundle.display().to_string(), it.version.to_string()))

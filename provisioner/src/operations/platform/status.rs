@@ -10,7 +10,7 @@ use broker::model::infrastructure::{Infrastructure, OffsiteBackup};
 use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use serde::Serialize;
 
-use super::{Wanted, installed};
+use super::{Wanted, installed, scheduled};
 use crate::checks::health;
 use crate::host::environment::Environment;
 use crate::host::site::Site;
@@ -18,12 +18,14 @@ use crate::model::error::Error;
 use crate::model::pki::LIFETIME;
 use crate::model::plan::Seen;
 use crate::model::problem::{Code, Problem, messages};
-use crate::model::render::platform::{Platform, words};
+use crate::model::render::platform::{Platform, Record, words};
 use crate::model::state::isolation::guard;
 use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
 use crate::operations::status::{HostStatus, of_hosts};
+use crate::phases::etcd::recovery;
 use crate::phases::platform::{FLEET, fleet_query, is_bundle_damaged};
+use crate::planning::survey::platform::pending::pending_work;
 
 /// Covers the first certificate from an ACME CA.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -174,6 +176,13 @@ fn inspect(
             is_scheduled,
             fleet.now,
         );
+        let finding = finding.or_else(|| {
+            outdated_backup(
+                infrastructure.offsite_backup.as_ref()?,
+                &platform.record,
+                is_scheduled,
+            )
+        });
         if is_scheduled {
             &mut broker_problems
         } else {
@@ -186,15 +195,14 @@ fn inspect(
                 .then(|| "the pool has no free host, so orders and replacements fail".to_owned()),
         );
     }
-    if view
-        .masters()
-        .flat_map(|it| it.facts.authorities.values())
-        .any(|it| it.len() > 1)
-    {
+    let pending = pending_work(&view, &platform.record);
+    let mut cas = view.masters().flat_map(|it| it.facts.authorities.values());
+    if pending.is_none() && cas.any(|it| it.len() > 1) {
         broker_problems.push(
-            "a rotation of the CAs is unfinished: run `provisioner platform rotate cas`".to_owned(),
+            "a rotation of the CAs is unfinished: run `provisioner platform apply`".to_owned(),
         );
     }
+    broker_problems.extend(pending.map(|work| work.to_string()));
     let mut broker_problems = Vec::from_iter(
         broker_problems
             .into_iter()
@@ -296,6 +304,23 @@ fn backup_problem(state: Option<&OffsiteBackup>, is_scheduled: bool, now: u64) -
     }
 }
 
+/// A restore from a backup that precedes a rotation has to replace all secrets again.
+fn outdated_backup(state: &OffsiteBackup, record: &Record, is_scheduled: bool) -> Option<String> {
+    let (is_outdated, advice) = match is_scheduled {
+        true => (
+            record.secrets_serial > 0 && scheduled::is_behind(state, record),
+            "the next one starts within a minute",
+        ),
+        false => (
+            state.taken? < record.secrets_serial,
+            "run `provisioner platform backup create`",
+        ),
+    };
+    is_outdated.then(|| {
+        format!("the newest off-site backup precedes the last rotation or recovery: {advice}")
+    })
+}
+
 fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<Problem> {
     let has_router = platform.has_router(seen.host);
     let mut problems = match seen.facts.answer("probe") {
@@ -310,6 +335,10 @@ fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<Problem> {
         code.problem(what)
             .with_remedy(&Target::Platform, Remedy::Apply)
     };
+    if platform.has_etcd && seen.role.is_master() && recovery::keeps_failing(seen.facts) {
+        let what = "its etcd member fails at every start; while the others have a quorum, it can rejoin without its data";
+        problems.push(apply(Code::EtcdData, what));
+    }
     if seen.is_half_changed() {
         let what =
             "a change is unfinished, and may not survive a reboot; check the file for its cause";

@@ -35,6 +35,11 @@ fn aside(time: &str) -> String {
     format!("{DATA}.before-{time}")
 }
 
+/// The path for data that is set aside now.
+pub(super) fn new_aside_path() -> String {
+    aside(&rfc3339(SystemTime::now()))
+}
+
 /// Whether a member can restart from this host's data. etcd decides by the write-ahead log; a failed start leaves other files.
 #[must_use]
 pub(crate) fn has_data(facts: &Facts) -> bool {
@@ -103,7 +108,7 @@ pub(crate) fn move_aside(site: &Site<'_>, host: &str) -> Result<()> {
     const SCRIPT: &str =
         r#"[ ! -e "$0" ] || rmdir "$0" 2>/dev/null || mv --no-target-directory "$0" "$1""#;
     halt(site, host, UNIT)?;
-    let target = aside(&rfc3339(SystemTime::now()));
+    let target = new_aside_path();
     site.run(host, &["sh", "-c", SCRIPT, DATA, &target], "")
         .map(drop)
 }

@@ -7,7 +7,7 @@ use agent::call::Call;
 use anyhow::{Context as _, Result, bail};
 use config::roles::Role;
 
-use super::{ACCOUNTS, Change, data};
+use super::{ACCOUNTS, Change, data, recovery};
 use crate::backup::kept;
 use crate::host::site::{KeyStore, Site};
 use crate::model::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
@@ -47,6 +47,9 @@ pub(crate) fn run(site: &Site<'_>, keys: &KeyStore, host: &str, change: &Change)
                 site.advise(Remedy::Restore)
             )
         }),
+        Change::TryStart => recovery::try_start(site, host),
+        Change::SetAside => data::move_aside(site, host),
+        Change::Rebuild => recovery::rebuild(site, host),
         Change::Join => join(site, host),
         Change::Promote => promote(site, host),
         Change::Move { id } => move_member(site, host, *id),

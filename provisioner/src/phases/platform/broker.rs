@@ -109,7 +109,11 @@ pub(super) fn restore(site: &Site<'_>, host: &str, is_shared: bool, has_pool: bo
         site,
         host,
         &["store", "restore", &format!("{SNAPSHOT}/broker.json")],
-    )?;
+    )
+    .map(drop)
+}
+
+pub(super) fn accept_store(site: &Site<'_>, host: &str) -> Result<()> {
     let corrections = fleet(site, host, &["store", "accept", "--dry-run"])?;
     site.environment.notice(&untrusted::message(&corrections));
     fleet(site, host, &["store", "accept", "--yes"])?;

@@ -1,6 +1,7 @@
 //! The steps of the brokers: their files, their data, and their access to the pool's hosts.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use agent::component::Component;
 use agent::edge::{KNOWN_HOSTS, serial_of};
@@ -13,7 +14,8 @@ use crate::model::render::platform::BROKER_UNIT;
 
 impl<'a> Planner<'a> {
     pub(super) fn brokers(&mut self) {
-        let (platform, mut hosts) = (self.platform(), self.broker_hosts());
+        let platform = self.platform();
+        let hosts = self.broker_hosts();
         let Some(first) = hosts
             .iter()
             .find(|it| it.host.name == platform.broker.name)
@@ -40,28 +42,87 @@ impl<'a> Planner<'a> {
             self.switch_ssh_key();
         }
         self.component_everywhere(Phase::Broker, "broker fence");
-        // A broker that has data starts first. The leader restarts last, so that its tasks move only once.
+        self.update_brokers();
+        let without = self.part.run.without.clone();
+        self.record(Phase::Broker, |it| it.absent = without);
+        if self.platform().record.absent != record.absent {
+            // Their list of routers has changed.
+            self.update_brokers();
+        }
+        self.component_everywhere(Phase::Broker, "broker route");
+        self.everywhere(Phase::Backups);
+    }
+
+    /// A broker that has data starts first. The leader restarts last, so that its tasks move only once.
+    pub(super) fn update_brokers(&mut self) {
+        let first = self.platform().broker.name;
         let leader = self.part.run.leader.clone();
-        hosts.sort_by_key(|it| {
+        let mut hosts = self.broker_hosts();
+        hosts.sort_by_key(|seen| {
             (
-                Some(&it.host.name) == leader.as_ref(),
-                it.host.name != first.host.name,
+                Some(&seen.host.name) == leader.as_ref(),
+                seen.host.name != first,
             )
         });
         for seen in &hosts {
             self.plan.components(Phase::Broker, &self.view, seen);
             self.record_store();
         }
-        let without = self.part.run.without.clone();
-        self.record(Phase::Broker, |it| it.absent = without);
-        if self.platform().record.absent != record.absent {
-            // Their list of routers has changed.
-            hosts
-                .iter()
-                .for_each(|it| self.plan.components(Phase::Broker, &self.view, it));
+    }
+
+    /// Ends a restore's first round once the broker's host has the backup's SSH key. The next round tries that key on the pool's
+    /// hosts, and so learns whether the backup's secrets have been replaced before any process accepts them.
+    pub(super) fn backup_ssh_key(&mut self) -> ControlFlow<()> {
+        let platform = self.platform();
+        let record = &platform.record;
+        if !record.is_restoring || record.has_broker() || platform.source.spec.pool.is_none() {
+            return ControlFlow::Continue(());
         }
-        self.component_everywhere(Phase::Broker, "broker route");
-        self.everywhere(Phase::Backups);
+        let steps_before = self.plan.steps.len();
+        self.ssh_keys();
+        match self.plan.steps.len() > steps_before {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    }
+
+    /// Leased hosts that were down during a rotation or a restore still have an earlier key of the broker, or a later one.
+    pub(super) fn locked_out_hosts(&mut self) {
+        let names = self.part.run.locked_out.clone();
+        if !names.is_empty() {
+            let what = format!("give the broker access to {} again", names.join(", "));
+            self.regain_hosts(Phase::Cleanup, &what, true, |host| {
+                names.contains(&host.name)
+            });
+        }
+    }
+
+    fn regain_hosts(
+        &mut self,
+        phase: Phase,
+        what: &str,
+        is_exclusive: bool,
+        is_wanted: impl Fn(&Host) -> bool,
+    ) {
+        let platform = self.platform();
+        let mut hosts = pool::with_logins(&platform.source.spec, &platform.record);
+        hosts.retain(|(host, _)| host.ssh.key.is_none() && is_wanted(host));
+        let change = Change::RegainHosts {
+            hosts,
+            key: self.public_key(),
+            is_exclusive,
+        };
+        self.step(
+            phase,
+            what,
+            "they may have another key of the broker",
+            change,
+        );
+    }
+
+    fn public_key(&self) -> String {
+        let key = self.platform().record.ssh_key;
+        key.map(|key| key.public).unwrap_or_default()
     }
 
     /// A broker that leaves may have the only copy of a backup.
@@ -228,12 +289,7 @@ impl<'a> Planner<'a> {
     }
 
     fn enrol(&mut self, phase: Phase, what: &str, reason: &str, target: Host) {
-        let key = self
-            .platform()
-            .record
-            .ssh_key
-            .map(|it| it.public)
-            .unwrap_or_default();
+        let key = self.public_key();
         let brokers = self.broker_names();
         self.step(
             phase,
@@ -253,6 +309,12 @@ impl<'a> Planner<'a> {
             platform.has_shared_broker(),
             platform.source.spec.pool.is_some(),
         );
+        if has_pool {
+            self.use_next_ssh_key();
+            let is_exclusive = self.platform().record.rotation.is_revoking_ssh_keys;
+            let what = "give the broker access to the pool's hosts";
+            self.regain_hosts(Phase::Broker, what, is_exclusive, |_| true);
+        }
         self.configure(seen);
         self.step_on(
             seen,
@@ -262,6 +324,22 @@ impl<'a> Planner<'a> {
                 is_shared,
                 has_pool,
             },
+        );
+        if has_pool && platform.source.has_secrets_serial {
+            let change = Change::AdoptClusters {
+                hosts: pool::with_logins(&platform.source.spec, &self.platform().record),
+                since: self.part.run.backup_time,
+                key: self.public_key(),
+            };
+            let what = "adopt the clusters that have changed since the backup";
+            self.step_on(seen, what, "their masters have their newest orders", change);
+        }
+        let what = "accept the broker's store";
+        self.step_on(
+            seen,
+            what,
+            "it is older than the clusters",
+            Change::AcceptStore,
         );
         if has_pool && platform.source.has_replication {
             let change = Change::AskHosts(pool::logins(&platform.source.spec));

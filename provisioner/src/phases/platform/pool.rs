@@ -12,9 +12,17 @@ use config::pool::parse_host_key;
 use serde::Deserialize;
 
 use super::broker;
-use crate::host::site::Site;
+use crate::host::remote::Connection;
+use crate::host::site::{Site, all};
 use crate::model::plan::View;
+use crate::model::render::platform::Record;
+use crate::model::render::platform::broker::ssh_keys;
 use crate::model::untrusted;
+
+/// Ends the line of each key that a broker has in `authorized_keys`.
+const KEY_COMMENT: &str = " gatehouse-broker";
+/// How many hosts the operator's machine logs in to at a time.
+pub(super) const PARALLEL_LOGINS: usize = 32;
 
 /// The hosts that need the broker's key, or whose host key the file lacks.
 pub(crate) fn hosts(spec: &PlatformSpec) -> impl Iterator<Item = Host> + use<> {
@@ -59,7 +67,7 @@ pub(crate) fn login(host: &Host) -> Option<Login> {
 }
 
 /// The logins to all hosts, for commands that send no secret. A hook may have replaced a host's key, so that is not checked.
-pub(super) fn logins(spec: &PlatformSpec) -> BTreeMap<String, Login> {
+pub(crate) fn logins(spec: &PlatformSpec) -> BTreeMap<String, Login> {
     let login = |(host, _): (Host, bool)| {
         let upload = spec
             .uploads()
@@ -68,6 +76,19 @@ pub(super) fn logins(spec: &PlatformSpec) -> BTreeMap<String, Login> {
         (host.name, login)
     };
     all_hosts(spec).into_iter().map(login).collect()
+}
+
+/// All hosts with their [logins]. Where the broker uses its own key, it also tries its earlier ones.
+pub(crate) fn with_logins(spec: &PlatformSpec, record: &Record) -> Vec<(Host, Login)> {
+    let mut logins = logins(spec);
+    let with_login = |(host, _): (Host, bool)| {
+        let mut login = logins.remove(&host.name)?;
+        if login.identities.is_empty() {
+            login.identities = ssh_keys(record).map(|(path, _)| path).collect();
+        }
+        Some((host, login))
+    };
+    all_hosts(spec).into_iter().filter_map(with_login).collect()
 }
 
 fn login_with(host: &Host, identities: Vec<String>, checks_host_key: bool) -> Login {
@@ -89,19 +110,7 @@ pub(super) fn change_keys(
     add: &str,
     remove: &[String],
 ) -> Result<()> {
-    // Public keys have no character that the shell interprets.
-    let patterns = String::from_iter(
-        remove
-            .iter()
-            .map(String::as_str)
-            .chain([add])
-            .map(|it| format!(" -e '{it}'")),
-    );
-    let script = format!(
-        "set -e; umask 077; cd; mkdir -p .ssh; cd .ssh; touch authorized_keys
-        grep -vF{patterns} authorized_keys >authorized_keys.new || [ $? = 1 ]
-        echo '{add} gatehouse-broker' >>authorized_keys.new; sync authorized_keys.new; mv authorized_keys.new authorized_keys"
-    );
+    let script = authorized_keys_script(add, remove);
     let done = run_on_hosts(site, broker, logins, script)?;
     let failed = Vec::from_iter(
         logins
@@ -115,8 +124,68 @@ pub(super) fn change_keys(
     );
     if !failed.is_empty() {
         site.environment.notice(&format!(
-            "warning: the broker cannot log in to {}, where its old SSH key stays and the new one may be missing: rotate `ssh-key` again when that is fixed",
+            "warning: the broker cannot log in to {}, where its old SSH key stays and the new one may be missing: run `provisioner platform apply` when that is fixed",
             failed.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+/// A script that authorizes the key `add`, and deletes the lines that contain a text of `remove`.
+fn authorized_keys_script(add: &str, remove: &[String]) -> String {
+    // Public keys have no character that the shell interprets.
+    let texts = remove.iter().map(String::as_str).chain([add]);
+    let patterns = String::from_iter(texts.map(|text| format!(" -e '{text}'")));
+    format!(
+        "set -e; umask 077; cd; mkdir -p .ssh; cd .ssh; touch authorized_keys
+        grep -vF{patterns} authorized_keys >authorized_keys.new || [ $? = 1 ]
+        echo '{add}{KEY_COMMENT}' >>authorized_keys.new; sync authorized_keys.new; mv authorized_keys.new authorized_keys"
+    )
+}
+
+/// Authorizes the broker's key on hosts that may have another. A tenant can make its own workers fail, so failures are only reported.
+pub(super) fn regain(
+    site: &Site<'_>,
+    broker: &str,
+    hosts: &[(Host, Login)],
+    key: &str,
+    is_exclusive: bool,
+) -> Result<()> {
+    // The keys that were made after a backup are unknown, but they have the same comment.
+    let others = Vec::from_iter(is_exclusive.then(|| KEY_COMMENT.to_owned()));
+    let script = authorized_keys_script(key, &others);
+    let logins = BTreeMap::from_iter(
+        hosts
+            .iter()
+            .map(|(host, login)| (host.name.clone(), login.clone())),
+    );
+    let done = run_on_hosts(site, broker, &logins, script.clone())?;
+    let rejecting = Vec::from_iter(
+        hosts
+            .iter()
+            .filter(|(host, _)| !done.contains_key(&host.name)),
+    );
+    let mut authorized = BTreeMap::new();
+    for batch in rejecting.chunks(PARALLEL_LOGINS) {
+        let results = all(batch, |(host, _)| {
+            authorize(&*connect(site, host)?, host, key)
+        });
+        for ((host, login), result) in batch.iter().zip(results) {
+            match result {
+                Ok(_) => drop(authorized.insert(host.name.clone(), login.clone())),
+                Err(error) => site.environment.notice(&format!(
+                    "warning: neither the broker nor you can log in to {}, so its cluster may stay unmanaged: run `provisioner platform apply` when you can ({})",
+                    host.name,
+                    untrusted::line(&format!("{error:#}"))
+                )),
+            }
+        }
+    }
+    site.environment.cancel.check()?;
+    let done = run_on_hosts(site, broker, &authorized, script)?;
+    for name in authorized.keys().filter(|name| !done.contains_key(*name)) {
+        site.environment.notice(&format!(
+            "warning: {name} has the broker's key now, but the broker still cannot log in: check `firewall.ssh_from` and `pool.ssh`"
         ));
     }
     Ok(())
@@ -181,7 +250,7 @@ fn finding(lease: &Lease, answer: Option<&str>) -> Option<String> {
 }
 
 /// The output of each host on which the script succeeds.
-fn run_on_hosts(
+pub(crate) fn run_on_hosts(
     site: &Site<'_>,
     broker: &str,
     logins: &BTreeMap<String, Login>,
@@ -200,43 +269,66 @@ pub(super) fn enrol(
     host: &Host,
     public_key: &str,
 ) -> Result<()> {
-    let (user, uses_own_key) = (
-        host.ssh.user.as_deref().unwrap_or("root"),
-        host.ssh.key.is_none(),
-    );
-    let public_key = uses_own_key.then(|| format!("{public_key} gatehouse-broker"));
-    let keys = authorize(site, host, Task::Authorize(user.to_owned(), public_key))?;
-    let name = host.ssh.known_as(host.address);
-    let advice = "the broker cannot log in. It does not read your SSH configuration, so set the user and port in `pool.ssh`";
-    let task = Task::Trust {
-        name,
-        keys,
-        login: login(host),
-    };
-    let trust = |broker: &String| site.perform(broker, task.clone()).map(drop).context(advice);
-    brokers.iter().try_for_each(trust)
-}
-
-/// Returns the host's keys.
-fn authorize(site: &Site<'_>, host: &Host, task: Task) -> Result<Vec<String>> {
-    let connection = site
-        .environment
-        .transport
-        .connect(host, &site.environment.cancel)
+    let connection = connect(site, host)
         .context("you must be able to log in to a new or reinstalled host once: fix that, or remove it from `pool` for now")?;
     if let Answer::Owner(Some(owner)) = connection.call(&Request::Owner, &mut |_| {})? {
         bail!(
-            "it belongs to the cluster {}: remove it from `pool`, or reinstall it. To recover a lost platform, run `provisioner platform restore` on new edge hosts",
+            "it belongs to the cluster {}: remove it from `pool`, or reinstall it. If this platform has ordered that cluster, run `provisioner platform adopt` \
+             with its master. To recover a lost platform, run `provisioner platform restore` on new edge hosts",
             untrusted::line(&owner.name)
         );
     }
-    let Answer::Text(keys) = connection.call(&Request::Edge(task), &mut |_| {})? else {
+    trust(
+        site,
+        brokers,
+        host,
+        authorize(&*connection, host, public_key)?,
+    )
+}
+
+/// Logs in with the operator's own SSH access.
+pub(super) fn connect(site: &Site<'_>, host: &Host) -> Result<Box<dyn Connection>> {
+    let environment = site.environment;
+    Ok(environment.transport.connect(host, &environment.cancel)?)
+}
+
+/// Authorizes the broker's key, unless the file names another one for this host. Returns the host's keys.
+pub(super) fn authorize(
+    connection: &dyn Connection,
+    host: &Host,
+    public_key: &str,
+) -> Result<Vec<String>> {
+    let user = host.ssh.user.as_deref().unwrap_or("root");
+    let line = host
+        .ssh
+        .key
+        .is_none()
+        .then(|| format!("{public_key}{KEY_COMMENT}"));
+    let request = Request::Edge(Task::Authorize(user.to_owned(), line));
+    let Answer::Text(keys) = connection.call(&request, &mut |_| {})? else {
         bail!("the host did not report its keys");
     };
     Ok(keys
         .lines()
         .filter_map(|it| parse_host_key(it).ok())
         .collect())
+}
+
+/// Records a host's keys on the brokers' hosts.
+pub(super) fn trust(
+    site: &Site<'_>,
+    brokers: &[String],
+    host: &Host,
+    keys: Vec<String>,
+) -> Result<()> {
+    let advice = "the broker cannot log in. It does not read your SSH configuration, so set the user and port in `pool.ssh`";
+    let task = Task::Trust {
+        name: host.ssh.known_as(host.address),
+        keys,
+        login: login(host),
+    };
+    let trust = |broker: &String| site.perform(broker, task.clone()).map(drop).context(advice);
+    brokers.iter().try_for_each(trust)
 }
 
 #[cfg(test)]

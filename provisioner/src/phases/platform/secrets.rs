@@ -2,7 +2,6 @@
 
 use super::{Change, Phase, Planner, pool};
 use crate::model::render::platform::Rotation;
-use crate::model::render::platform::broker::ssh_keys;
 
 /// An ACME key must decrypt until every certificate has been renewed.
 const MAX_ACME_KEYS: usize = 8;
@@ -30,9 +29,16 @@ impl Planner<'_> {
         self.change_keys(
             Phase::Secrets,
             "add the new SSH key to the pool's hosts",
-            next.public.clone(),
+            next.public,
             Vec::new(),
         );
+        self.use_next_ssh_key();
+    }
+
+    pub(super) fn use_next_ssh_key(&mut self) {
+        let Some(next) = self.platform().record.rotation.next_ssh_key else {
+            return;
+        };
         self.record(Phase::Secrets, |it| {
             let (rotation, old) = (&mut it.rotation, it.ssh_key.replace(next));
             rotation.former_ssh_keys.splice(0..0, old);
@@ -70,11 +76,11 @@ impl Planner<'_> {
 
     fn change_keys(&mut self, phase: Phase, what: &str, add: String, remove: Vec<String>) {
         let platform = self.platform();
-        let mut logins = pool::logins(&platform.source.spec);
-        logins.retain(|_, it| it.identities.is_empty());
-        for login in logins.values_mut() {
-            login.identities = ssh_keys(&platform.record).map(|it| it.0).collect();
-        }
+        let hosts = pool::with_logins(&platform.source.spec, &platform.record).into_iter();
+        let logins = hosts
+            .filter(|(host, _)| host.ssh.key.is_none())
+            .map(|(host, login)| (host.name, login))
+            .collect();
         self.step(
             phase,
             what,

@@ -1,7 +1,9 @@
 //! From `platform.yaml` to a view of the edge hosts.
 
 pub(crate) mod edits;
+pub(crate) mod pending;
 pub(crate) mod review;
+pub(crate) mod rotation;
 pub(crate) mod secrets;
 pub(crate) mod state;
 #[cfg(test)]
@@ -97,10 +99,16 @@ impl Wanted {
             .map(pki::read_ca)
             .transpose()?
             .unwrap_or_default();
-        let [has_generation, has_unbind, has_replication] = [
+        let [
+            has_generation,
+            has_unbind,
+            has_replication,
+            has_secrets_serial,
+        ] = [
             Capability::Generation,
             Capability::Unbind,
             Capability::Replication,
+            Capability::SecretsSerial,
         ]
         .map(|it| !bundle.binary_lacks("provisioner", it));
         ensure!(
@@ -147,6 +155,7 @@ impl Wanted {
             has_generation,
             has_unbind,
             has_replication,
+            has_secrets_serial,
         }));
         Ok(wanted)
     }

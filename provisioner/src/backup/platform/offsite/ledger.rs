@@ -29,6 +29,8 @@ pub(crate) struct Ledger {
     pub(super) schedule: CheckSchedule,
     /// Whether the last backup could not be read back.
     pub(super) is_suspect: bool,
+    /// The state of the platform in the last backup that could.
+    pub(crate) origin: super::Origin,
 }
 
 impl Ledger {

@@ -93,6 +93,8 @@ impl DailyBackups<'_> {
             paths: &[&stage],
             excluded: &[],
             header: &header,
+            origin: Default::default(),
+            clusters: 0,
         };
         let result = Repository(self.store.open_until("platform", cancel)?).add(
             &content,
@@ -124,7 +126,8 @@ impl DailyBackups<'_> {
     }
 
     fn listed(&self) -> Result<Vec<String>> {
-        let snapshots = Repository(self.store.open("platform")?).snapshots()?;
+        let backups = Repository(self.store.open("platform")?).backups()?;
+        let snapshots = Vec::from_iter(backups.into_iter().map(|backup| backup.snapshot));
         Ok(snapshots.into_iter().map(|snapshot| snapshot.id).collect())
     }
 

@@ -650,6 +650,9 @@ impl World {
             }
             etcd::Change::ReadKeys => return Ok(()),
             etcd::Change::Prune(_) => return Err("there is no old data".to_owned()),
+            etcd::Change::TryStart | etcd::Change::SetAside | etcd::Change::Rebuild => {
+                return Err("only the platform recovers its etcd".to_owned());
+            }
             etcd::Change::Disarm => return Err("there is no alarm".to_owned()),
             etcd::Change::Accounts => {
                 let version = etcd::ACCOUNTS.to_owned();

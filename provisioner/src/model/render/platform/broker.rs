@@ -237,6 +237,9 @@ fn config(platform: &Platform, host: &Host) -> Value {
     if platform.record.generation > 0 && platform.source.has_generation {
         generated["generation"] = platform.record.generation.into();
     }
+    if platform.record.secrets_serial > 0 && platform.source.has_secrets_serial {
+        generated["secrets_serial"] = platform.record.secrets_serial.into();
+    }
     // A host that seems to be down may have gone to another tenant since the backup.
     if platform.record.is_restoring {
         generated["maintenance"] = json!({"replace_after": 0});

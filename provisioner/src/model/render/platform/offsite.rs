@@ -6,6 +6,7 @@ use config::platform::FILES;
 use super::Platform;
 use crate::model::render::{empty, item, live, unit_file, yaml};
 
+pub(crate) const SERVICE: &str = "gatehouse-offsite-backup.service";
 pub(crate) const TIMER: &str = "gatehouse-offsite-backup.timer";
 const DIRECTORY: &str = "/etc/gatehouse/files/backups";
 
@@ -20,7 +21,7 @@ pub(super) fn component(platform: &Platform) -> Component {
         LogLevelMax=notice\nSyslogLevel=notice\nNice=10\nIOSchedulingClass=idle\nLimitCORE=0\n";
     let timer = "[Timer]\nOnActiveSec=10\nOnUnitInactiveSec=30\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n";
     let mut files = vec![
-        unit_file("gatehouse-offsite-backup.service", service.to_owned()),
+        unit_file(SERVICE, service.to_owned()),
         unit_file(TIMER, timer.to_owned()),
     ];
     if let Some(backups) = &platform.source.spec.backups {

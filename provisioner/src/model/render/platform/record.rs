@@ -49,6 +49,10 @@ pub(crate) struct Record {
     /// The broker's `generation`, which each restore raises.
     #[serde(default, skip_serializing_if = "is_default")]
     pub generation: u64,
+    /// The [serial](config::platform::secrets_serial) of the secrets, which is the time of their last rotation in seconds since 1970.
+    /// It is zero before the first rotation, and while the platform's bundle does not support it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub secrets_serial: u64,
     /// Whether only private addresses reach the route registry by default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_private_registry: bool,
@@ -75,11 +79,68 @@ pub(crate) struct Rotation {
     pub ca_serial: u32,
     /// The last of them that all clusters have.
     pub clusters_ca_serial: u32,
+    /// The stages that the CAs have yet to complete. Each round of `apply` takes the first.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ca_stages: Vec<CaStage>,
+    /// Whether the secret of the routers' client CAs has yet to be replaced.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_client_ca_pending: bool,
+    /// The accounts whose service bindings have yet to be revoked.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accounts_to_unbind: BTreeSet<String>,
+    /// Whether a run has tried that. A broken cluster makes it fail, so later runs try it after all their other steps.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_tried_unbinding: bool,
+}
+
+/// A stage of the CAs' rotation. Hosts that are one stage apart accept each other's certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum CaStage {
+    TrustNew,
+    SignWithNew,
+    RemoveOld,
+}
+
+impl CaStage {
+    pub(crate) const ALL: [Self; 3] = [Self::TrustNew, Self::SignWithNew, Self::RemoveOld];
 }
 
 impl Rotation {
     /// With the current one, this stays below the six attempts that sshd allows by default.
     pub(crate) const MAX_FORMER_SSH_KEYS: usize = 4;
+
+    /// What remains to be done, for the operator. It is empty when no rotation is in progress.
+    pub(crate) fn remaining_work(&self) -> Vec<String> {
+        let replacements = [
+            (
+                !self.former_tokens.is_empty(),
+                "the old token is still accepted",
+            ),
+            (
+                self.next_acme_key.is_some(),
+                "the new ACME key is not used yet",
+            ),
+            (
+                self.next_ssh_key.is_some() || self.is_revoking_ssh_keys,
+                "the pool's hosts may still accept the old SSH key",
+            ),
+            (
+                !self.ca_stages.is_empty()
+                    || self.is_client_ca_pending
+                    || self.ca_serial != self.clusters_ca_serial,
+                "the old CAs may still be trusted",
+            ),
+        ];
+        let replacements = replacements
+            .into_iter()
+            .filter(|(is_pending, _)| *is_pending)
+            .map(|(_, what)| what.to_owned());
+        let bindings = self.accounts_to_unbind.iter().map(|account| {
+            format!("the kubeconfigs of the service bindings of {account} are still valid")
+        });
+        replacements.chain(bindings).collect()
+    }
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +195,12 @@ impl Record {
             },
             ..Self::default()
         }
+    }
+
+    /// The stage that the CAs take in this round. A restore first has to bring the backup's CAs back.
+    pub(crate) fn ca_stage(&self) -> Option<CaStage> {
+        let first = self.rotation.ca_stages.first();
+        first.copied().filter(|_| !self.is_restoring)
     }
 
     /// Whether a broker has been given its data.

@@ -3,6 +3,7 @@
 use agent::component::{Authority, Component, File, Probe};
 use agent::{layout, sha256};
 use config::cluster::Host;
+use config::platform::secrets_serial::LINE_PREFIX;
 use serde_json::{Value, json};
 
 use super::{
@@ -30,6 +31,9 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
     let mut operators = line("platform", &record.operator_token);
     for (index, token) in record.rotation.former_tokens.iter().enumerate() {
         operators += &line(&format!("former-{index}"), token);
+    }
+    if record.secrets_serial > 0 {
+        operators += &format!("{LINE_PREFIX}{}\n", record.secrets_serial);
     }
     let acme_keys = std::iter::once(&record.acme_key).chain(&record.rotation.next_acme_key);
     let acme_keys = Vec::from_iter(acme_keys.map(String::as_str)).join("\n");

@@ -11,20 +11,22 @@ use config::platform::PlatformSpec;
 use config::pool::parse_host_key;
 use registry_client::hex::to_hex;
 use registry_client::token::TokenKind;
+use serde::{Deserialize, Serialize};
 
 use crate::model::plan::View;
 use crate::model::render::platform::broker::SSH_KEY;
-use crate::model::render::platform::{Record, SshKey};
+use crate::model::render::platform::{CaStage, Record, SshKey};
 use crate::phases::platform::PUBLIC_KEY;
 
 /// What `provisioner platform rotate` replaces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Secret {
     /// The passwords of all accounts
     Passwords,
     /// The operator's token for the route registry
     Token,
-    /// The CAs of the route registry, the brokers and etcd, with all their certificates
+    /// The CAs of the route registry, the brokers and etcd, with all their certificates, and the routers' client CAs
     Cas,
     /// The broker's key for the pool's hosts
     SshKey,
@@ -34,7 +36,7 @@ pub enum Secret {
     AcmeKey,
 }
 
-/// Puts a new secret into a record. The plan distributes it. The CAs are not in the record.
+/// Puts a new secret into a record. The plan distributes it. For the CAs, the record gets only the stages.
 pub(crate) fn replace(
     record: &mut Record,
     secret: Secret,
@@ -46,7 +48,14 @@ pub(crate) fn replace(
             let old = std::mem::replace(&mut record.operator_token, token());
             record.rotation.former_tokens.push(old);
         }
-        Secret::Cas => {}
+        Secret::Cas => {
+            // The CAs of an unfinished rotation may have leaked too, so that one is completed, and another follows it.
+            let stages = &mut record.rotation.ca_stages;
+            let end = stages.iter().position(|stage| *stage == CaStage::RemoveOld);
+            stages.truncate(end.map_or(0, |index| index + 1));
+            stages.extend(CaStage::ALL);
+            record.rotation.is_client_ca_pending = true;
+        }
         Secret::SshKey => record.rotation.next_ssh_key = Some(new_ssh_key()?),
         Secret::BackupKey => {
             let old = record.backup_key.lines().filter(|it| !it.starts_with('#'));

@@ -11,6 +11,7 @@ use crate::model::plan::view::complete_keys;
 use crate::model::plan::{Seen, View};
 use crate::model::render::etcd;
 use crate::model::render::platform::{BROKER_UNIT, Platform, ROUTER_UNIT, Record, Source, Store};
+use crate::phases::etcd::recovery;
 use crate::phases::platform::BROKER_DATA;
 
 /// The newest of the hosts' records. `None`: the platform is not installed.
@@ -123,6 +124,10 @@ pub(crate) fn starting_record(
         None => record.is_restoring && !record.has_shared_broker,
     };
     let Some(backup) = backup else {
+        if recovery::survivor(view).is_some() {
+            // The lost hosts may return with a quorum of their own. The clusters and the off-site repository must reject them.
+            record.change(|it| it.generation = next_generation(view, it));
+        }
         ensure!(
             !is_broker_lost,
             "no edge host has the broker's data: bring its host back, or run `provisioner platform restore`"
@@ -144,7 +149,12 @@ pub(crate) fn starting_record(
     );
     ensure!(
         is_broker_lost || record.is_restoring,
-        "the platform has all its data, so nothing is restored: run `provisioner platform apply`"
+        "the platform has all its data, so nothing is restored: run `provisioner platform apply`{}",
+        String::from_iter(
+            view.abandoned
+                .iter()
+                .map(|name| format!(" with `--abandon {name}`"))
+        )
     );
     check_bundles(backup, source)?;
     if is_broker_lost {

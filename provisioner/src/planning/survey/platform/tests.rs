@@ -62,6 +62,7 @@ pub(super) fn source_of(text: &str) -> Arc<Source> {
         has_generation: true,
         has_unbind: true,
         has_replication: true,
+        has_secrets_serial: true,
     })
 }
 
@@ -265,6 +266,14 @@ impl World {
         let source = source(hosts);
         for count in 0.. {
             let mut world = self.clone();
+            // A restore's first round may end with the broker's SSH key, before any data is written.
+            if world.backup.is_some() {
+                let mut first_round = world.clone();
+                first_round.apply(&source, usize::MAX).unwrap();
+                if first_round.record(&format!("e{}", hosts[0])).is_restoring {
+                    world = first_round;
+                }
+            }
             let is_last = world.apply(&source, count).unwrap();
             if let Err(error) = world.apply(&source, usize::MAX) {
                 assert!(

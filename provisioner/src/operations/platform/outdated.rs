@@ -1,0 +1,55 @@
+//! Finds out whether a backup's secrets were replaced after it was taken. A restore must not make those valid again.
+
+use agent::edge::Task;
+use anyhow::Result;
+
+use crate::backup::platform::Header;
+use crate::backup::platform::offsite::Repository;
+use crate::host::environment::CancelToken;
+use crate::host::site::Site;
+use crate::model::plan::View;
+use crate::model::plan::action::PlatformBackup;
+use crate::model::render::platform::Source;
+use crate::phases::platform::{PUBLIC_KEY, pool};
+
+/// What shows that the secrets are outdated, as a clause. `None` is no proof that they are current.
+pub(super) fn evidence(
+    site: &Site<'_>,
+    view: &View<'_>,
+    source: &Source,
+    backup: &PlatformBackup,
+    header: &Header,
+) -> Result<Option<&'static str>> {
+    if has_later_rotation(backup, header, &site.environment.cancel)? {
+        return Ok(Some("a later backup has newer ones"));
+    }
+    let Some(broker) = view
+        .masters()
+        .find(|seen| seen.facts.answer(PUBLIC_KEY).is_some())
+    else {
+        return Ok(None);
+    };
+    let mut logins = pool::logins(&source.spec);
+    logins.retain(|_, login| login.identities.is_empty());
+    let broker = &broker.host.name;
+    let accepting = pool::run_on_hosts(site, broker, &logins, "true".to_owned())?;
+    logins.retain(|name, _| !accepting.contains_key(name));
+    let rejecting = site.perform(broker, Task::TryLogins(logins))?;
+    // A tenant can make its own workers reject the key, and a host that missed the rotation still accepts it.
+    let is_revoked = rejecting.lines().count() > accepting.len();
+    Ok(is_revoked.then_some("most of the pool's hosts reject its SSH key"))
+}
+
+/// Whether the repository of a scheduled backup has one with newer secrets.
+pub(super) fn has_later_rotation(
+    backup: &PlatformBackup,
+    header: &Header,
+    cancel: &CancelToken,
+) -> Result<bool> {
+    let PlatformBackup::Offsite(place, _) = backup else {
+        return Ok(false);
+    };
+    let backups = Repository::open(place, cancel)?.backups()?;
+    let own = Some(header.record.secrets_serial);
+    Ok(backups.iter().any(|other| other.secrets_serial > own))
+}
