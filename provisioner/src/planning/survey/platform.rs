@@ -5,6 +5,8 @@ pub(crate) mod pending;
 pub(crate) mod review;
 pub(crate) mod rotation;
 pub(crate) mod secrets;
+#[cfg(test)]
+mod simulation;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
