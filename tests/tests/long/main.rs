@@ -4,6 +4,7 @@
 
 mod backup_store;
 mod boots;
+mod break_in;
 mod broker;
 mod broker_kills;
 mod broker_master;

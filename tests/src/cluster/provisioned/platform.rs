@@ -221,11 +221,33 @@ impl Platform {
     /// # Errors
     /// If `platform apply` fails.
     pub fn replace(&mut self, destroyed: &str, new: &str) -> Result<()> {
-        self.site.add_host(new)?;
-        if let Some(entries) = self.spec["edge"].as_array_mut() {
-            entries.push(entry(&self.site, new));
-        }
+        self.add_edge_host(new)?;
         self.apply(&["--abandon", destroyed])
+    }
+
+    /// Boots a host, and adds it to `edge`. That takes effect with the next [`Platform::apply`].
+    ///
+    /// # Errors
+    /// If it does not boot.
+    pub fn add_edge_host(&mut self, name: &str) -> Result<()> {
+        self.site.add_host(name)?;
+        if let Some(entries) = self.spec["edge"].as_array_mut() {
+            entries.push(entry(&self.site, name));
+        }
+        Ok(())
+    }
+
+    /// Writes `platform.yaml`, runs `platform restore` with these arguments, and gives the accounts their passwords. Returns its output.
+    ///
+    /// # Errors
+    /// If the command fails.
+    pub fn restore(&self, arguments: &[&str]) -> Result<String> {
+        self.site
+            .write("platform.yaml", &format!("{:#}", self.spec))?;
+        let line = [&["platform", "restore", "--yes"], arguments].concat();
+        let output = self.site.provision(&line, 0)?;
+        self.log_in_all()?;
+        Ok(output.stdout + &output.stderr)
     }
 
     /// Returns the address of the router that the tenants' own commands use.

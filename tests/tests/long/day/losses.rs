@@ -1,4 +1,5 @@
-//! Each of three edge hosts is destroyed for good during an order, and replaced. Then every secret is replaced.
+//! Two edge hosts are destroyed for good in turn, each during an order, and replaced. Every secret is replaced. Then two of the
+//! three hosts are destroyed at once, and the platform is rebuilt from the third.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,8 +21,8 @@ const OPERATIONS: &[(&str, Operation)] = &[
     release::FLEET_UPGRADE,
     ("edge-1 is destroyed", |day| lose(day, "edge-1", "edge-4")),
     ("edge-2 is destroyed", |day| lose(day, "edge-2", "edge-5")),
-    ("edge-3 is destroyed", |day| lose(day, "edge-3", "edge-6")),
     ("every secret is replaced", rotate),
+    ("edge-3 and edge-4 are destroyed", lose_quorum),
 ];
 
 /// Three of a kind that keeps its connection use one router each.
@@ -34,7 +35,7 @@ const CLIENTS: &[Client] = &[
 
 const EDGE: [&str; 3] = ["edge-1", "edge-2", "edge-3"];
 /// A released host is quarantined, so each order needs another.
-const POOL: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
+const POOL: [&str; 3] = ["host-1", "host-2", "host-3"];
 
 #[test]
 fn only_requests_in_flight_on_a_destroyed_host_fail() {
@@ -100,6 +101,41 @@ fn lose(day: &mut Day, old: &str, new: &str) -> Result<()> {
     Ok(())
 }
 
+/// Destroys the leader's host and another, and follows the advice of `status`.
+fn lose_quorum(day: &mut Day) -> Result<()> {
+    let lost = ["edge-3", "edge-4"];
+    make_leader(&day.platform, lost[0])?;
+    wait::until_ok("every broker to be in sync", || status(&day.platform))?;
+    let before = stored(&day.platform)?;
+    for host in lost {
+        day.dns.remove(day.platform.site.host(host).host().v4);
+        day.platform.destroy(host)?;
+    }
+    let site = &day.platform.site;
+    let report = site.provision(&["platform", "status"], 1)?.stdout;
+    ensure!(
+        report.contains("platform apply --abandon edge-3 --abandon edge-4`"),
+        "{report}"
+    );
+    // The operator needs no store for a kubeconfig, also from a broker that cannot start.
+    day.platform
+        .on_edge("systemctl restart --no-block gatehouse-broker")?;
+    let kubeconfig = site
+        .provision(&["fleet", "run", "acme", "kubeconfig"], 0)?
+        .stdout;
+    ensure!(kubeconfig.contains("api-"), "no kubeconfig");
+
+    day.platform
+        .apply(&["--abandon", lost[0], "--abandon", lost[1]])?;
+    wait::until_ok("the platform to be healthy", || status(&day.platform))?;
+    let after = stored(&day.platform)?;
+    ensure!(before.is_subset(&after), "lost: {:?}", &before - &after);
+    let tenant = day.platform.tenant_at("acme", &day.office);
+    day.platform.log_in(&tenant)?;
+    let holder = day.platform.bind(&tenant, "acme", "after-the-rebuild")?;
+    holder.kubectl(&["get", "nodes"]).map(drop)
+}
+
 /// Restarts the other brokers until this one has taken over.
 fn make_leader(platform: &Platform, host: &str) -> Result<()> {
     wait::until_ok("the leader to change", || {
@@ -150,7 +186,7 @@ fn wait_for_phase(platform: &Platform, instance: &str, wanted: &str) -> Result<(
 /// The instances that have a record, and the paths of their backups. Fails if acme's restore points are gone.
 fn stored(platform: &Platform) -> Result<BTreeSet<String>> {
     let mut all = BTreeSet::new();
-    for instance in ["acme", "blog-edge-4", "blog-edge-5", "blog-edge-6"] {
+    for instance in ["acme", "blog-edge-4", "blog-edge-5"] {
         let Ok(record) = platform.cluster_status(instance) else {
             continue;
         };

@@ -46,7 +46,7 @@ describe_with i1 edge-2
 apply
 expect 2 'No such file' ssh edge-1 ls /etc/gatehouse/router.yaml
 
-# A later order takes the free host. Then all is lost, and the backup from before it is restored.
+# A later order takes the free host, and the SSH key is replaced. Then all is lost, and the backup from before both is restored.
 ssh i1 'mountpoint /mnt || mount -t tmpfs shared /mnt'
 eventually is_healthy
 rm -r shared
@@ -55,13 +55,16 @@ apply
 eventually sh -c "ssh i1 ls '/mnt/*-$(tr -d '\n' <backup.password | sha256sum | cut -c 1-6)/snapshots/*' && ! ssh i1 ls /var/lib/gatehouse/offsite"
 mkdir shared && ssh i1 tar -cC /mnt . | tar -xC shared
 create blog
+expect 0 'secrets are replaced' provisioner platform rotate ssh-key --yes
 for host in i1 edge-2; do playground kill "$host"; done
 describe_with i2 edge-3
 ssh i2 mount -t tmpfs shared /mnt
-expect 0 'spare: it belongs to the cluster .* quarantined' provisioner platform restore --from shared --yes
+expect 0 'adopted as "blog"' provisioner platform restore --from shared --yes
+grep "hosts reject its SSH key" output
+rm netrc
 dns edge-3
 page
 expect 0 shop kubectl get deployments
-expect 0 'spare .* quarantined' provisioner pool status
+expect 0 'spare .* leased' provisioner pool status
 bind_to shop second
 verify_shop

@@ -17,6 +17,12 @@ page_from edge-1
 page_from edge-3
 playground on edge-2
 eventually provisioner platform status
+
+# A member whose database is damaged rejoins in one run, and its data is kept.
+ssh edge-2 'systemctl stop etcd && head -c 1M /dev/urandom >/var/lib/etcd/data/member/snap/db'
+apply
+ssh edge-2 'ls -d /var/lib/etcd/data.before-*'
+eventually provisioner platform status
 provisioner backup key --output backup.key >backup.pub
 expect 0 Wrote provisioner platform backup create --recipients backup.pub --output platform.backup
 expect 0 verified provisioner platform backup verify platform.backup --identity backup.key

@@ -34,7 +34,13 @@ expect 1 'permission denied' ssh edge-1 /opt/gatehouse/bin/etcdctl --endpoints h
 playground kill edge-3
 start_traffic
 expect 1 'without HOST' provisioner platform rotate --all --yes
-expect 0 'secrets are replaced' provisioner platform rotate --all --revoke-bindings --without edge-3 --yes
+# The rotation is killed when only one of the two etcd members has loaded the new CA.
+provisioner platform rotate --all --revoke-bindings --without edge-3 --yes >rotation 2>&1 &
+rotation=$!
+for _ in $(seq 1200); do if grep -q 'update etcd.* ok$' rotation; then break; fi; sleep 0.1; done
+kill -KILL "$rotation"
+expect 1 'bindings of admin are still valid.*platform apply --without edge-3' provisioner platform status
+apply --without edge-3
 no_request_failed
 
 ssh edge-1 cat /etc/kubernetes/pki/ca.crt >ca.crt
