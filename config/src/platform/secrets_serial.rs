@@ -35,7 +35,11 @@ mod tests {
             (Some("8"), true),
             (Some("eight"), true),
         ] {
-            assert_eq!(is_outdated(7, stored.map(str::as_bytes)), expected, "{stored:?}");
+            assert_eq!(
+                is_outdated(7, stored.map(str::as_bytes)),
+                expected,
+                "{stored:?}"
+            );
         }
     }
 }
