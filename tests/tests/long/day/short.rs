@@ -163,6 +163,10 @@ fn undo_a_restore(day: &mut Day) -> Result<()> {
         "the restore points were {before:?}, and are {after:?}"
     );
 
+    let unconfirmed = format!("echo yes | gatehouse volume restore acme {CLAIM} 2>&1 || true");
+    let refusal = day.user.shell(&unconfirmed).succeed()?;
+    ensure!(refusal.contains("use --yes"), "nobody confirmed: {refusal}");
+
     let mistake = format!("gatehouse volume restore acme {CLAIM} --point before-launch --yes 2>&1");
     let output = day
         .database
