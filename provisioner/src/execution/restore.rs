@@ -151,7 +151,7 @@ impl Restore<'_> {
         let help = [&self.tool()?, "snapshot", "restore", "--help"];
         ensure!(
             site.run(master, &help, "")?.contains("--bump-revision"),
-            "the bundle's etcd cannot bump the revision during a restore: use 3.5.26 or newer"
+            "the bundle's etcd cannot bump the revision during a restore: use 3.5.33 or newer"
         );
         Ok(())
     }

@@ -42,7 +42,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             let item = view.known.items.get("etcd").map(|it| layout::item(it));
             link.is_some() && link == item.map(FileFact::Link).as_ref()
         });
-        let what = format!("etcd {version} cannot restore backups: use 3.5.26 or newer");
+        let what = format!("etcd {version} cannot restore backups: use 3.5.33 or newer");
         problems.push(Code::Version.at("the bundle", !is_installed, what));
     }
     for (component, version) in components::among(&view.stack.versions) {

@@ -23,8 +23,8 @@ fn wrong_with(kubernetes: &str, runtime: Runtime, versions: &[(&str, &str)]) -> 
 fn each_bad_pair_is_refused_with_what_to_take_instead() {
     use Runtime::{Containerd, Docker};
     for (kubernetes, runtime, item, good, bad, instead) in [
-        ("1.20.2", Docker, "etcd", "3.4.23", "3.5.16", "3.5.26"),
-        ("1.20.2", Docker, "etcd", "3.5.30-1", "3.3.25", "3.5.26"),
+        ("1.20.2", Docker, "etcd", "3.4.23", "3.5.16", "3.5.33"),
+        ("1.20.2", Docker, "etcd", "3.5.30-1", "3.3.25", "3.5.33"),
         (
             "1.20.2",
             Docker,
