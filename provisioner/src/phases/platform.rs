@@ -163,6 +163,7 @@ impl Planner<'_> {
         if ca_stage.is_some() {
             self.record(Phase::Cleanup, |it| {
                 it.rotation.ca_stages.remove(0);
+                it.rotation.is_part_of_restore &= !it.rotation.ca_stages.is_empty();
             });
         }
         self.locked_out_hosts();
@@ -372,7 +373,7 @@ impl Planner<'_> {
         if has_new_routers || rotation.ca_serial != rotation.clusters_ca_serial {
             let change = Change::RollOut {
                 skip: self.part.run.skip.clone(),
-                is_restored: platform.record.is_restoring,
+                is_restored: platform.record.is_restoring || rotation.is_part_of_restore,
             };
             let (what, reason) = match has_new_routers {
                 true => (

@@ -85,10 +85,12 @@ impl Options {
             if record.routers.is_empty() {
                 usage::ensure_lost(site, view, &header.record)?;
             }
-            site.environment.notice(&format!(
-                "The backup is from {}. Keep the lost hosts off until they are reinstalled.",
-                header.taken
-            ));
+            if !self.is_logged {
+                site.environment.notice(&format!(
+                    "The backup is from {}. Keep the lost hosts off until they are reinstalled.",
+                    header.taken
+                ));
+            }
             let has_backups_secrets = record.operator_token == header.record.operator_token;
             if has_backups_secrets
                 && source.has_replication

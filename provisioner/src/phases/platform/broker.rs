@@ -146,7 +146,8 @@ pub(super) fn roll_out(
         host,
         &Vec::from_iter(["reconfigure", "--parallel", "4"].into_iter().chain(skip)),
     )?;
-    if !is_restored {
+    // After an interruption, the operator may have resumed the fleet.
+    if !is_restored || !report(site, host)?.paused {
         return wait_for_settings(site, host);
     }
     let is_old = site

@@ -85,6 +85,9 @@ pub(crate) struct Rotation {
     /// Whether the secret of the routers' client CAs has yet to be replaced.
     #[serde(skip_serializing_if = "is_default")]
     pub is_client_ca_pending: bool,
+    /// Whether those stages are part of a restore. The restore has paused the fleet, and their rollouts must run nevertheless.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_part_of_restore: bool,
     /// The accounts whose service bindings have yet to be revoked.
     #[serde(skip_serializing_if = "is_default")]
     pub accounts_to_unbind: BTreeSet<String>,

@@ -44,6 +44,8 @@ pub(crate) fn prepare_round(
 ) -> Result<()> {
     resume_unrecorded_ca_rotation(record, view);
     add_request(record, request, backup_key)?;
+    record.rotation.is_part_of_restore |=
+        record.is_restoring && !record.rotation.ca_stages.is_empty();
     record.secrets_serial = secrets_serial(record, request, view, source);
     if changes_trusted_cas(record) {
         // Also when a stage is repeated, because some clusters may have got the previous serial before the CAs changed.

@@ -40,6 +40,8 @@ pub(super) struct World {
     pub pool_keys: BTreeSet<String>,
     /// The accounts that have service bindings.
     pub bindings: BTreeSet<String>,
+    /// Whether a restore has paused the fleet.
+    is_paused: bool,
     pub now: i64,
     pub last_step: String,
 }
@@ -163,6 +165,7 @@ impl World {
             clusters: Clusters::default(),
             pool_keys: BTreeSet::new(),
             bindings: BTreeSet::new(),
+            is_paused: false,
             now: 1_800_000_000,
             last_step: String::new(),
         }
@@ -473,13 +476,20 @@ impl World {
                 }
                 self.client_ca += 1;
             }
-            PlatformChange::RollOut { .. } => self.roll_out(name),
+            PlatformChange::RollOut { is_restored, .. } => {
+                assert!(
+                    *is_restored || !self.is_paused,
+                    "the pause holds the rollout up"
+                );
+                self.roll_out(name);
+            }
             PlatformChange::Unpack(_)
             | PlatformChange::RestoreRegistry
             | PlatformChange::RestoreBroker { .. }
             | PlatformChange::AdoptClusters { .. }
             | PlatformChange::AcceptStore
             | PlatformChange::AskHosts(_) => {
+                self.is_paused = true;
                 assert!(
                     !self.hosts[name].facts.is_active(BROKER_UNIT),
                     "a running broker's data is replaced"
