@@ -410,7 +410,9 @@ fn lost_data_is_never_replaced_by_an_empty_store() {
     world.backup = Some(record.clone());
     world.assert_resumes(&[2, 3], &record);
 
-    world.apply(&source(&[2, 3]), usize::MAX).unwrap();
+    for _round in 0..2 {
+        world.apply(&source(&[2, 3]), usize::MAX).unwrap();
+    }
     world.facts.insert("e1".to_owned(), lost);
     (world.backup, world.abandoned) = (None, BTreeSet::new());
     assert!(world.refusal(&[1, 2, 3]).contains("e1 still has a broker"));
