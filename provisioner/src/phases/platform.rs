@@ -6,6 +6,7 @@
 pub(crate) mod adoption;
 mod broker;
 mod broker_plan;
+mod execution;
 pub(crate) mod pool;
 mod revocation;
 mod secrets;
@@ -14,17 +15,15 @@ use std::ops::ControlFlow;
 
 use agent::call::Call;
 use agent::component::{Content, File};
-use agent::edge::{BROKER_FILE, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT, Task};
+use agent::edge::{BROKER_FILE, KNOWN_HOSTS, REGISTRY_FILE};
 use agent::facts::Facts;
-use anyhow::Result;
 use config::cluster::Host;
 use config::platform::FILES;
 
 pub(crate) use self::broker::{FLEET, fleet_query, report, wait_for_rollouts};
+pub(crate) use self::execution::run;
 pub(crate) use self::revocation::stored_secrets_serials;
 use super::{Phase, authorities, bundle, etcd, guard, nodes, record};
-use crate::backup::platform as archive;
-use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::action::PlatformChange as Change;
 use crate::model::plan::{Action, Plan, PlatformPart, Step, View};
@@ -32,7 +31,7 @@ use crate::model::render;
 use crate::model::render::etcd::etcdctl;
 use crate::model::render::platform::broker::SSH_KEY;
 use crate::model::render::platform::{
-    BROKER_UNIT, BUNDLES, Platform, REGISTRY_ETCD_USER, ROUTER_UNIT, Record, STORE_CONFIG, Store,
+    BROKER_UNIT, BUNDLES, Platform, REGISTRY_ETCD_USER, ROUTER_UNIT, Record, Store,
 };
 
 /// The query that succeeds where the broker has its data.
@@ -416,88 +415,4 @@ impl Planner<'_> {
         }
         guard::plan_departures(Phase::Cleanup, &self.view, &mut self.plan);
     }
-}
-
-/// Runs [`Action::Platform`].
-pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
-    const STATE: &str = "/var/lib/gatehouse/router";
-    let fill_store =
-        || archive::copy_registry(site, host, &format!("{SNAPSHOT}/registry"), STORE_CONFIG);
-    match change {
-        Change::Bundle(bundle, directory) => broker::upload_bundle(site, host, bundle, directory),
-        Change::Unpack(backup) => {
-            site.stop(host, BROKER_UNIT)?;
-            archive::unpack(site, host, backup)
-        }
-        Change::Copy { from, path } => broker::copy(site, from, host, path),
-        Change::KnownHosts(text) => site
-            .perform(host, Task::SetKnownHosts(text.clone()))
-            .map(drop),
-        Change::AddRouterUser => add_router_user(site, host),
-        Change::MigrateBroker { has_pool } => broker::migrate(site, host, *has_pool),
-        Change::AwaitReplica(names) => broker::await_replica(site, host, names),
-        Change::AuthorizedKeys {
-            logins,
-            add,
-            remove,
-        } => pool::change_keys(site, host, logins, add, remove),
-        Change::RegainHosts {
-            hosts,
-            key,
-            is_exclusive,
-        } => pool::regain(site, host, hosts, key, *is_exclusive),
-        Change::AdoptClusters { hosts, since, key } => {
-            adoption::adopt_changed_clusters(site, host, hosts, *since, key)
-        }
-        Change::AcceptStore => broker::accept_store(site, host),
-        Change::RotateClientCa(registries) => revocation::rotate_client_ca(site, host, registries),
-        Change::AskHosts(logins) => pool::ask_hosts(site, host, logins),
-        Change::RestoreRegistry => {
-            let create = ["install", "-dm700", "-ogatehouse", "-ggatehouse", STATE];
-            site.run(host, &create, "")?;
-            fill_store().map(drop)
-        }
-        Change::MigrateRegistry => {
-            archive::snapshot_embedded_registry(site, host)?;
-            if !fill_store()? {
-                // The router would reject a store with another ID. It has no cluster to serve.
-                site.stop(host, ROUTER_UNIT)?;
-                let routes = format!("{STATE}/last-known-routes.jsonl");
-                site.run(host, &["rm", "-f", &routes], "")?;
-            }
-            archive::discard_snapshot(site, host)
-        }
-        Change::RestoreBroker {
-            is_shared,
-            has_pool,
-        } => broker::restore(site, host, *is_shared, *has_pool),
-        Change::Unbind(account) => {
-            broker::fleet(site, host, &["unbind", "--yes", "--account", account]).map(drop)
-        }
-        Change::Enrol {
-            target,
-            brokers,
-            key,
-        } => pool::enrol(site, brokers, target, key),
-        Change::RollOut { skip, is_restored } => broker::roll_out(site, host, skip, *is_restored),
-    }
-}
-
-/// The last command completes it, and the others can be repeated.
-fn add_router_user(site: &Site<'_>, host: &str) -> Result<()> {
-    let (etcd, name) = (site.etcd(host), REGISTRY_ETCD_USER);
-    for (kind, more) in [("role", None), ("user", Some("--no-password"))] {
-        if etcd.run(&[kind, "get", name]).is_err() {
-            etcd.run(&Vec::from_iter([kind, "add", name].into_iter().chain(more)))?;
-        }
-    }
-    etcd.run(&[
-        "role",
-        "grant-permission",
-        name,
-        "--prefix=true",
-        "readwrite",
-        "/gatehouse/",
-    ])?;
-    etcd.run(&["user", "grant-role", name, name]).map(drop)
 }

@@ -5,6 +5,7 @@
 
 mod hosts;
 mod runs;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The simulated hosts, etcd, pool and clusters: what a step does to them, and what they report.
+//! The simulated hosts, etcd, pool and clusters: their state, and what they report.
 //!
 //! A CA is a number, and the "digest" of a shared key's file is the list of its CAs. A unit keeps the files that it was started
 //! with, as etcd keeps its CAs, whereas certificates are read for each connection.
@@ -7,19 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use agent::component::{Authority, Component, Content, Shared};
-use agent::edge::KNOWN_HOSTS;
 use agent::facts::{CommandFact, Facts, FileFact};
 use agent::layout;
 use serde_json::json;
 
-use crate::model::bundle::MANIFEST;
-use crate::model::plan::action::{EtcdChange, PlatformChange};
-use crate::model::plan::{Action, Change, Known, Step, difference};
-use crate::model::render::etcd::{self, MEMBER, SEALED, WAL};
-use crate::model::render::platform::broker::PLANS;
-use crate::model::render::platform::{BROKER_UNIT, ROUTER_UNIT, Record, Source};
+use crate::model::plan::{Change, Known, difference};
+use crate::model::render::etcd::{self, WAL};
+use crate::model::render::platform::{ROUTER_UNIT, Record, Source};
 use crate::model::state::records;
-use crate::phases::platform::BROKER_DATA;
 
 const PEER_CERTIFICATE: &str = "/etc/etcd/pki/peer";
 const REGISTRY_CERTIFICATE: &str = "/etc/gatehouse/pki/registry";
@@ -41,7 +36,7 @@ pub(super) struct World {
     /// The accounts that have service bindings.
     pub bindings: BTreeSet<String>,
     /// Whether a restore has paused the fleet.
-    is_paused: bool,
+    pub is_paused: bool,
     pub now: i64,
     pub last_step: String,
 }
@@ -56,8 +51,8 @@ pub(super) struct Host {
     pub loaded: BTreeMap<&'static str, BTreeMap<String, FileFact>>,
     /// The CA of each certificate.
     signers: BTreeMap<String, u32>,
-    is_etcd_damaged: bool,
-    etcd_restarts: u32,
+    pub is_etcd_damaged: bool,
+    pub etcd_restarts: u32,
 }
 
 #[derive(Clone)]
@@ -65,7 +60,7 @@ pub(super) struct Member {
     pub id: u64,
     pub host: String,
     pub is_learner: bool,
-    has_started: bool,
+    pub has_started: bool,
 }
 
 /// What the last rollout has given the clusters.
@@ -83,11 +78,11 @@ pub(super) fn cas_in(fact: Option<&FileFact>) -> Vec<u32> {
     }
 }
 
-fn ca_path(authority: Authority) -> &'static str {
+pub(super) fn ca_path(authority: Authority) -> &'static str {
     layout::shared(Shared::AuthorityCertificate(authority))
 }
 
-fn text_file(text: &str) -> FileFact {
+pub(super) fn text_file(text: &str) -> FileFact {
     FileFact::File {
         sha256: agent::sha256::of(text),
         mode: 0o644,
@@ -104,7 +99,7 @@ impl Host {
         Some(serde_json::from_str(self.texts.get(Record::PATH)?).unwrap())
     }
 
-    fn runs_etcd(&self) -> bool {
+    pub(super) fn runs_etcd(&self) -> bool {
         self.is_up && self.facts.is_active(etcd::UNIT)
     }
 
@@ -113,18 +108,18 @@ impl Host {
         trusted.contains(&other.signers[PEER_CERTIFICATE])
     }
 
-    fn stop(&mut self, unit: &str) {
+    pub(super) fn stop(&mut self, unit: &str) {
         self.facts.units.remove(unit);
         self.loaded.remove(unit);
     }
 
-    fn set_etcd_data_aside(&mut self) {
+    pub(super) fn set_etcd_data_aside(&mut self) {
         self.stop(etcd::UNIT);
         self.facts.files.remove(WAL);
         (self.is_etcd_damaged, self.etcd_restarts) = (false, 0);
     }
 
-    fn write(&mut self, component: &Component, change: &Change, known: &Known) {
+    pub(super) fn write(&mut self, component: &Component, change: &Change, known: &Known) {
         difference::make(component, change, known, &mut self.facts);
         for file in &change.write {
             if !self.facts.receipt.contains(&file.path) {
@@ -210,7 +205,7 @@ impl World {
             .count()
     }
 
-    fn has_quorum_on(&self, name: &str) -> bool {
+    pub(super) fn has_quorum_on(&self, name: &str) -> bool {
         let host = &self.hosts[name];
         let voters = Vec::from_iter(self.members.iter().filter(|member| !member.is_learner));
         let is_voter = voters.iter().any(|member| member.host == name);
@@ -259,248 +254,8 @@ impl World {
         facts
     }
 
-    /// Writes a component's files, and stops before its unit is restarted.
-    pub(super) fn begin(&mut self, step: &Step, known: &Known) -> bool {
-        let Action::Component(component, change) = &step.action else {
-            return false;
-        };
-        let host = self.hosts.get_mut(&step.host).unwrap();
-        let units = host.facts.units.clone();
-        let change = Change {
-            remove: Vec::new(),
-            ..change.clone()
-        };
-        host.write(component, &change, known);
-        host.facts.units = units;
-        host.facts
-            .files
-            .insert(layout::unfinished(component.name), text_file(""));
-        true
-    }
-
-    pub(super) fn take(&mut self, step: &Step, known: &Known) {
-        let name = &step.host;
-        match &step.action {
-            Action::Component(component, change) => self.install(name, component, change, known),
-            Action::Send(items) => {
-                for item in items {
-                    let path = layout::item(&known.items[item]);
-                    self.host(name).facts.files.insert(path, text_file(""));
-                }
-            }
-            Action::Stop(unit) => self.host(name).stop(unit),
-            Action::Etcd(change) => self.change_etcd(name, change),
-            Action::Platform(change) => self.change_platform(name, change),
-            Action::ConfirmGuard => {}
-            _ => panic!("the simulation lacks the step {:?}", step.what),
-        }
-        self.assert_connected();
-    }
-
-    fn host(&mut self, name: &str) -> &mut Host {
-        self.hosts.get_mut(name).unwrap()
-    }
-
-    fn install(&mut self, name: &str, component: &Component, change: &Change, known: &Known) {
-        let host = self.host(name);
-        let was_active = component
-            .unit
-            .is_some_and(|unit| host.facts.is_active(unit));
-        host.write(component, change, known);
-        // A router loads its files by its command.
-        let Some(unit) = component
-            .unit
-            .filter(|unit| change.restart || !was_active || *unit == ROUTER_UNIT)
-        else {
-            return;
-        };
-        let read_once = component
-            .files
-            .iter()
-            .filter(|file| !file.live || unit == ROUTER_UNIT);
-        let loaded =
-            read_once.map(|file| (file.path.clone(), host.facts.files[&file.path].clone()));
-        host.loaded.insert(unit, loaded.collect());
-        if unit == BROKER_UNIT {
-            host.texts.insert(BROKER_DATA.to_owned(), String::new());
-            // A broker rolls changed settings out by itself, perhaps at once.
-            self.roll_out(name);
-        } else if unit == etcd::UNIT {
-            assert!(
-                !host.is_etcd_damaged,
-                "the damaged member on {name} cannot start"
-            );
-            host.facts
-                .files
-                .insert(WAL.to_owned(), FileFact::Folder { empty: false });
-            let member = self.members.iter_mut().find(|member| member.host == name);
-            member.expect("only a member starts").has_started = true;
-        }
-    }
-
-    fn roll_out(&mut self, broker: &str) {
-        let host = &self.hosts[broker];
-        if host.texts[PLANS] != self.clusters.plans {
-            self.clusters = Clusters {
-                plans: host.texts[PLANS].clone(),
-                cas: host.cas(),
-                client_ca: self.client_ca,
-            };
-        }
-    }
-
-    fn change_etcd(&mut self, name: &str, change: &EtcdChange) {
-        let has_quorum = self.hosts.keys().any(|host| self.has_quorum_on(host));
-        let is_local = matches!(
-            change,
-            EtcdChange::Begin
-                | EtcdChange::Seal
-                | EtcdChange::ReadKeys
-                | EtcdChange::SetAside
-                | EtcdChange::Rebuild
-        );
-        assert!(
-            has_quorum || is_local,
-            "{change:?} on {name} needs a quorum"
-        );
-        self.now += 1;
-        let member = Member {
-            id: self.now.unsigned_abs(),
-            host: name.to_owned(),
-            is_learner: matches!(change, EtcdChange::Join),
-            has_started: false,
-        };
-        match change {
-            EtcdChange::Begin | EtcdChange::Join => {
-                self.members
-                    .retain(|other| member.is_learner || other.host != name);
-                self.members.push(member);
-                self.host(name).set_etcd_data_aside();
-                self.host(name)
-                    .facts
-                    .files
-                    .insert(MEMBER.to_owned(), text_file("first start"));
-            }
-            EtcdChange::Seal => drop(
-                self.host(name)
-                    .facts
-                    .files
-                    .insert(MEMBER.to_owned(), text_file(SEALED)),
-            ),
-            EtcdChange::Promote => self
-                .members
-                .iter_mut()
-                .for_each(|other| other.is_learner &= other.host != name),
-            EtcdChange::Leave { id, .. } => self.members.retain(|other| other.id != *id),
-            EtcdChange::Rebuild => {
-                assert!(!has_quorum, "etcd is rebuilt although it has a quorum");
-                self.members.retain(|other| other.host == name);
-            }
-            EtcdChange::SetAside => self.host(name).set_etcd_data_aside(),
-            EtcdChange::TryStart => {
-                assert!(self.host(name).is_etcd_damaged);
-                self.host(name).etcd_restarts = 2;
-            }
-            EtcdChange::Accounts => drop(self.store.insert(
-                "etcd-accounts".to_owned(),
-                crate::phases::etcd::ACCOUNTS.to_owned(),
-            )),
-            EtcdChange::Put { key, value } => {
-                drop(self.store.insert((*key).to_owned(), value.clone()))
-            }
-            EtcdChange::Settle | EtcdChange::Wake | EtcdChange::ReadKeys => {}
-            _ => panic!("the simulation lacks {change:?}"),
-        }
-    }
-
-    fn change_platform(&mut self, name: &str, change: &PlatformChange) {
-        match change {
-            PlatformChange::Bundle(_, directory) => {
-                self.host(name)
-                    .facts
-                    .files
-                    .insert(format!("{directory}/{MANIFEST}"), text_file(""));
-            }
-            PlatformChange::KnownHosts(text) => drop(
-                self.host(name)
-                    .texts
-                    .insert(KNOWN_HOSTS.to_owned(), text.clone()),
-            ),
-            PlatformChange::Enrol {
-                target,
-                brokers,
-                key,
-            } => {
-                self.pool_keys.insert(key.clone());
-                for broker in brokers {
-                    let known = self
-                        .host(broker)
-                        .texts
-                        .entry(KNOWN_HOSTS.to_owned())
-                        .or_default();
-                    *known += &format!("{} key\n", target.address);
-                }
-            }
-            PlatformChange::AuthorizedKeys { add, remove, .. } => {
-                self.pool_keys.retain(|key| !remove.contains(key));
-                self.pool_keys.insert(add.clone());
-            }
-            PlatformChange::RegainHosts {
-                key, is_exclusive, ..
-            } => {
-                self.pool_keys.retain(|_| !is_exclusive);
-                self.pool_keys.insert(key.clone());
-            }
-            PlatformChange::AddRouterUser => drop(self.store.insert(
-                "router-roles".to_owned(),
-                "Roles: gatehouse-router".to_owned(),
-            )),
-            PlatformChange::Unbind(account) => drop(self.bindings.remove(account)),
-            PlatformChange::RotateClientCa(_) => {
-                let is_present = |name: &String| {
-                    self.hosts[name]
-                        .record()
-                        .is_some_and(|it| !it.absent.contains(name))
-                };
-                for (name, host) in self
-                    .hosts
-                    .iter()
-                    .filter(|(name, host)| host.runs_etcd() && is_present(name))
-                {
-                    let trusted = cas_in(host.loaded[etcd::UNIT].get(ca_path(Authority::Etcd)));
-                    assert_eq!(
-                        trusted.len(),
-                        1,
-                        "an old certificate can read the new secret on {name}"
-                    );
-                }
-                self.client_ca += 1;
-            }
-            PlatformChange::RollOut { is_restored, .. } => {
-                assert!(
-                    *is_restored || !self.is_paused,
-                    "the pause holds the rollout up"
-                );
-                self.roll_out(name);
-            }
-            PlatformChange::Unpack(_)
-            | PlatformChange::RestoreRegistry
-            | PlatformChange::RestoreBroker { .. }
-            | PlatformChange::AdoptClusters { .. }
-            | PlatformChange::AcceptStore
-            | PlatformChange::AskHosts(_) => {
-                self.is_paused = true;
-                assert!(
-                    !self.hosts[name].facts.is_active(BROKER_UNIT),
-                    "a running broker's data is replaced"
-                );
-            }
-            _ => panic!("the simulation lacks {change:?}"),
-        }
-    }
-
     /// No member is cut off from the others, and the clusters trust every router, except on hosts that were left out.
-    fn assert_connected(&self) {
+    pub(super) fn assert_connected(&self) {
         let up = || self.hosts.iter().filter(|(_, host)| host.is_up);
         let Some(record) = up()
             .filter_map(|(_, host)| host.record())
