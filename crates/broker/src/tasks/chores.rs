@@ -49,6 +49,12 @@ fn record(cluster: &mut Cluster, chore: Chore, failure: Option<&Failure>, now: M
         }
         _ => failure,
     };
+    // A backup does not contact a dead worker, and the replacement has just moved its volumes to one that works.
+    let volumes = &mut cluster.volumes;
+    let has_failed_volume = volumes.backups.iter().any(|it| it.failure.is_some());
+    if chore == Chore::Replace && failure.is_none() && has_failed_volume {
+        volumes.last_run = 0;
+    }
     let before = cluster.attempts.get(&chore).map_or(0, |it| it.failures);
     let attempt = Attempt {
         finished: now,
@@ -56,4 +62,29 @@ fn record(cluster: &mut Cluster, chore: Chore, failure: Option<&Failure>, now: M
         failure: failure.cloned(),
     };
     cluster.attempts.insert(chore, attempt);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{self, MONDAY};
+    use crate::model::record::VolumeBackup;
+
+    #[test]
+    fn a_failed_backup_of_a_volume_is_repeated_as_soon_as_its_worker_is_replaced() {
+        for (chore, has_failed, is_due) in [
+            (Chore::Replace, true, true),
+            (Chore::Replace, false, false),
+            (Chore::Repair, true, false),
+        ] {
+            let mut cluster = fixtures::running();
+            cluster.volumes.last_run = MONDAY;
+            cluster.volumes.backups = vec![VolumeBackup {
+                failure: has_failed.then(Default::default),
+                ..VolumeBackup::default()
+            }];
+            record(&mut cluster, chore, None, MONDAY);
+            assert_eq!(cluster.volumes.last_run == 0, is_due, "{chore:?}");
+        }
+    }
 }
