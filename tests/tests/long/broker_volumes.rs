@@ -136,13 +136,9 @@ fn a_tenant_undoes_a_mistake(platform: &mut Platform, database: &mut Database) {
         &json!({"restore_volumes": claims, "backup": point["time"]}),
     );
     database.check("a dropped table").unwrap();
-    assert!(
-        database
-            .person
-            .kubectl(&["get", "pvc", "copy"])
-            .unwrap()
-            .contains("Bound")
-    );
+    // The claim is created before its volume, so Kubernetes may bind it only at its next resynchronization.
+    let wait = "wait --for=jsonpath={.status.phase}=Bound --timeout=2m pvc/copy";
+    crate::kubectl(&database.person, wait).unwrap();
     let again = Request::update(
         "shop",
         &json!({"restore_volumes": [claims[0]], "backup": point["time"]}),
