@@ -147,11 +147,7 @@ pub(crate) fn components_named(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Vec<Component> {
     if let Some(platform) = context.platform {
-        return platform
-            .components(context)
-            .into_iter()
-            .filter(|it| is_wanted(it.name))
-            .collect();
+        return platform.components(context, is_wanted);
     }
     context
         .stack

@@ -108,30 +108,48 @@ impl std::fmt::Debug for Platform {
 }
 
 impl Platform {
-    /// In the order in which they start.
-    pub(super) fn components(&self, context: &Context<'_>) -> Vec<Component> {
+    /// The wanted components of a host, in the order in which they start. A plan asks for single ones many times, so the others
+    /// are not rendered.
+    pub(super) fn components(
+        &self,
+        context: &Context<'_>,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Vec<Component> {
         let host = context.host;
-        let (is_master, has_router) = (context.role.is_master(), self.has_router(host));
-        let mut all = Vec::from_iter(is_master.then(|| self.record.component()));
-        all.push(nodeguard::component(context));
-        all.extend((is_master && self.has_etcd).then(|| etcd::component(context)));
-        all.push(self.tools(is_master));
-        all.push(match is_master {
-            true => renewal(host, self.source.has_replication),
-            false => long_lived_certificates(host),
+        let is_master = context.role.is_master();
+        let has_router = self.has_router(host);
+        let has_broker = self.brokers().any(|broker| broker.name == host.name);
+        let has_fence = has_broker && self.has_etcd && !self.has_shared_broker();
+        let has_replication = self.source.has_replication;
+        let mut components = Vec::new();
+        let mut add = |name: &str, is_on_host: bool, render: &dyn Fn() -> Component| {
+            if is_on_host && is_wanted(name) {
+                let component = render();
+                assert_eq!(component.name, name);
+                components.push(component);
+            }
+        };
+        add("platform record", is_master, &|| self.record.component());
+        add("nodeguard", true, &|| nodeguard::component(context));
+        add("etcd", is_master && self.has_etcd, &|| {
+            etcd::component(context)
         });
-        all.extend(has_router.then(|| router::component(self, host)));
-        if self.brokers().any(|it| it.name == host.name) {
-            all.extend((self.has_etcd && !self.has_shared_broker()).then(broker::fence));
-            all.extend([broker::ssh_key(self), broker::component(self, host)]);
-            all.extend(
-                self.source
-                    .has_replication
-                    .then(|| offsite::component(self)),
-            );
-        }
-        all.extend(has_router.then(|| router::broker_route(self)));
-        all
+        add("tools", true, &|| self.tools(is_master));
+        add("certificates", is_master, &|| {
+            renewal(host, has_replication)
+        });
+        add("certificates", !is_master, &|| {
+            long_lived_certificates(host)
+        });
+        add("router", has_router, &|| router::component(self, host));
+        add("broker fence", has_fence, &broker::fence);
+        add("broker SSH key", has_broker, &|| broker::ssh_key(self));
+        add("broker", has_broker, &|| broker::component(self, host));
+        add("off-site backups", has_broker && has_replication, &|| {
+            offsite::component(self)
+        });
+        add("broker route", has_router, &|| router::broker_route(self));
+        components
     }
 
     /// Whether every master runs a broker. With one host or an older release, only one does.

@@ -237,7 +237,7 @@ fn config(platform: &Platform, host: &Host) -> Value {
     if platform.record.generation > 0 && platform.source.has_generation {
         generated["generation"] = platform.record.generation.into();
     }
-    if platform.record.secrets_serial > 0 && platform.source.has_secrets_serial {
+    if platform.record.secrets_serial > 0 {
         generated["secrets_serial"] = platform.record.secrets_serial.into();
     }
     // A host that seems to be down may have gone to another tenant since the backup.
