@@ -83,7 +83,7 @@ pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
         ),
     ];
     let checks = checks.map(|(name, call)| (name.to_owned(), call));
-    let others = revocation::queries().chain([etcd::recovery::query()]);
+    let others = revocation::queries().chain(etcd::recovery::queries());
     files.into_iter().chain(checks).chain(others)
 }
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use agent::call::Call;
 use agent::facts::Facts;
+use agent::layout;
 use anyhow::{Result, bail};
+use serde::Deserialize;
 
 use super::data::{self, has_data};
 use super::{Change, Phase, is_asleep, own, step};
@@ -17,14 +19,20 @@ use crate::model::plan::{Action, Plan, Seen, Step, View};
 use crate::model::render::etcd::{DATA, MEMBER, SEALED, UNIT};
 
 const UNIT_QUERY: &str = "etcd-restarts";
+const STORED_REVISION_QUERY: &str = "etcd-stored-revision";
 /// A member that has failed to start this often in a row is taken for damaged.
 const FAILED_STARTS: u32 = 2;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Long enough to copy a database of the size of its quota.
 const REBUILD_SECONDS: u64 = 900;
 
+/// What a survey asks each member's host for a recovery.
+pub(crate) fn queries() -> [(String, Call); 2] {
+    [restarts_query(), stored_revision_query()]
+}
+
 /// Asks how often systemd has restarted the member since it was last started on request.
-pub(crate) fn query() -> (String, Call) {
+fn restarts_query() -> (String, Call) {
     let line = ["systemctl", "show", "--value", "--property=NRestarts", UNIT];
     (
         UNIT_QUERY.to_owned(),
@@ -32,9 +40,39 @@ pub(crate) fn query() -> (String, Call) {
     )
 }
 
+/// Asks for the revision in the database of a member that is stopped, or that has started without a quorum. Neither responds to
+/// clients. The tool reads a copy, because a starting member locks the file.
+fn stored_revision_query() -> (String, Call) {
+    const SCRIPT: &str = r#"set -e; unit=$0 database=$1/member/snap/db tool=$2
+        if systemctl is-active --quiet "$unit" || [ ! -s "$database" ]; then exit 1; fi
+        [ -x "$tool" ] || tool=$3
+        copy=$(mktemp); trap 'rm -f "$copy"' EXIT
+        cp "$database" "$copy"
+        "$tool" snapshot status --write-out=json "$copy""#;
+    let [etcdutl, etcdctl] = ["etcdutl", "etcdctl"].map(layout::program);
+    let line = ["sh", "-c", SCRIPT, UNIT, DATA, &etcdutl, &etcdctl];
+    (
+        STORED_REVISION_QUERY.to_owned(),
+        Call::Command(line.map(str::to_owned).into()),
+    )
+}
+
+/// The output of `etcdutl snapshot status`.
+#[derive(Deserialize)]
+struct DatabaseStatus {
+    revision: i64,
+}
+
+/// `None` if the member runs, or if its database cannot be read.
+fn stored_revision(facts: &Facts) -> Option<i64> {
+    let output = facts.answer(STORED_REVISION_QUERY)?;
+    let status: DatabaseStatus = serde_json::from_str(output).ok()?;
+    Some(status.revision)
+}
+
 /// The member from which etcd must be rebuilt, if the others cannot form a quorum without the `lost` hosts.
 ///
-/// Of several, it is the one with the highest revision.
+/// Of several, it is the one with the highest revision, whether it runs or not.
 pub(crate) fn survivor_without<'v, 'a>(
     view: &'v View<'a>,
     lost: &[String],
@@ -67,7 +105,7 @@ pub(crate) fn survivor_without<'v, 'a>(
     survivors
         .into_iter()
         .rev()
-        .max_by_key(|seen| revision(seen))
+        .max_by_key(|seen| revision(seen).or_else(|| stored_revision(seen.facts)))
 }
 
 /// The member from which this run rebuilds etcd.
@@ -162,7 +200,7 @@ pub(super) fn try_start(site: &Site<'_>, host: &str) -> Result<()> {
         .until(|| {
             let query = agent::facts::Query {
                 units: vec![UNIT.to_owned()],
-                commands: [query()].into(),
+                commands: [restarts_query()].into(),
                 ..agent::facts::Query::default()
             };
             let facts = site.facts(host, query)?;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use self::hosts::World;
 use self::runs::Command;
+use super::pending::Situation;
 use super::rotation::{self, RotationRequest};
 use super::secrets::Secret;
 use super::tests::source_of;
@@ -172,4 +173,21 @@ fn a_restore_from_before_a_rotation_is_finished_and_no_earlier_secret_works() {
     let mut restored = world;
     restored.run(&command, &mut |_| {});
     restored.assert_revoked(&lost, &command.request);
+}
+
+#[test]
+fn etcd_is_rebuilt_from_the_survivor_with_the_newest_data() {
+    for (revisions, newest) in [([9, 7], "e1"), ([7, 9], "e2")] {
+        let mut world = installed(&[1, 2, 3, 4]);
+        world.switch_off("e3");
+        world.switch_off("e4");
+        for (name, revision) in ["e1", "e2"].into_iter().zip(revisions) {
+            let status = format!(r#"{{"hash":1,"revision":{revision},"totalKey":5}}"#);
+            let host = world.hosts.get_mut(name).unwrap();
+            host.texts.insert("etcd-stored-revision".to_owned(), status);
+        }
+        let survivor = newest.to_owned();
+        let situation = world.advice().unwrap().situation;
+        assert_eq!(situation, Situation::LostQuorum { survivor });
+    }
 }
