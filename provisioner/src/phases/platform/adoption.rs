@@ -2,8 +2,6 @@
 //!
 //! The provisioner only carries the text. [`broker::storage::sealed_order`] says why a host cannot forge it.
 
-use std::collections::BTreeMap;
-
 use agent::edge::Login;
 use agent::protocol::{Answer, NewFile, Request, Source};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -45,11 +43,7 @@ pub(super) fn adopt_changed_clusters(
     key: &str,
 ) -> Result<()> {
     let since = since * 1000;
-    let logins = BTreeMap::from_iter(
-        hosts
-            .iter()
-            .map(|(host, login)| (host.name.clone(), login.clone())),
-    );
+    let logins = pool::logins_by_name(hosts);
     // The operator's machine then logs in only to the masters that have something to report.
     let script = format!("head -c 30 {ORDER} 2>/dev/null || sudo -n head -c 30 {ORDER}");
     let heads = pool::run_on_hosts(site, broker, &logins, script)?;

@@ -91,6 +91,11 @@ pub(crate) fn with_logins(spec: &PlatformSpec, record: &Record) -> Vec<(Host, Lo
     all_hosts(spec).into_iter().filter_map(with_login).collect()
 }
 
+pub(super) fn logins_by_name(hosts: &[(Host, Login)]) -> BTreeMap<String, Login> {
+    let entry = |(host, login): &(Host, Login)| (host.name.clone(), login.clone());
+    hosts.iter().map(entry).collect()
+}
+
 fn login_with(host: &Host, identities: Vec<String>, checks_host_key: bool) -> Login {
     Login {
         address: host.ssh.address_or(host.address),
@@ -154,12 +159,7 @@ pub(super) fn regain(
     // The keys that were made after a backup are unknown, but they have the same comment.
     let others = Vec::from_iter(is_exclusive.then(|| KEY_COMMENT.to_owned()));
     let script = authorized_keys_script(key, &others);
-    let logins = BTreeMap::from_iter(
-        hosts
-            .iter()
-            .map(|(host, login)| (host.name.clone(), login.clone())),
-    );
-    let done = run_on_hosts(site, broker, &logins, script.clone())?;
+    let done = run_on_hosts(site, broker, &logins_by_name(hosts), script.clone())?;
     let rejecting = Vec::from_iter(
         hosts
             .iter()

@@ -76,11 +76,9 @@ impl Planner<'_> {
 
     fn change_keys(&mut self, phase: Phase, what: &str, add: String, remove: Vec<String>) {
         let platform = self.platform();
-        let hosts = pool::with_logins(&platform.source.spec, &platform.record).into_iter();
-        let logins = hosts
-            .filter(|(host, _)| host.ssh.key.is_none())
-            .map(|(host, login)| (host.name, login))
-            .collect();
+        let mut hosts = pool::with_logins(&platform.source.spec, &platform.record);
+        hosts.retain(|(host, _)| host.ssh.key.is_none());
+        let logins = pool::logins_by_name(&hosts);
         self.step(
             phase,
             what,
