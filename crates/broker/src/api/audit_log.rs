@@ -28,6 +28,14 @@ pub(super) struct Entry {
 #[derive(Default)]
 pub(super) struct Failures(Mutex<(Option<Instant>, u64)>);
 
+/// Whether a GET of this path returns a kubeconfig.
+pub(super) fn is_credential(path: &str) -> bool {
+    matches!(
+        Vec::from_iter(path.split('/'))[..],
+        [_, "v2", _, _, "service_bindings", _] | [_, "v1", _, _, _, _, "credentials", _]
+    )
+}
+
 impl Entry {
     pub(super) fn of(request: &Request) -> Self {
         let (method, path) = (request.method(), request.uri().path());
@@ -35,14 +43,10 @@ impl Entry {
         let peer = peer.map(|it| it.0.ip().to_string()).unwrap_or_default();
         // Whoever connects directly can claim any client, so both are logged.
         let client = forwarded_for(request.headers());
-        let is_binding = matches!(
-            Vec::from_iter(path.split('/'))[..],
-            [_, "v2", _, _, "service_bindings", _] | [_, "v1", _, _, _, _, "credentials", _]
-        );
         Self {
             action: format!("{method} {path}").chars().take(MAX_CHARS).collect(),
             from: client.map_or_else(|| peer.clone(), |it| format!("{it} via {peer}")),
-            is_routine: method.is_safe() && !is_binding,
+            is_routine: method.is_safe() && !is_credential(path),
         }
     }
 

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 
+use super::audit_log::is_credential;
 use super::request::Call;
 use crate::model::record::Phase;
 use crate::model::rejection::Rejection;
@@ -20,8 +21,7 @@ pub(super) async fn audited(
     next: Next,
 ) -> Result<Response, Rejection> {
     let is_change = !request.method().is_safe();
-    // A binding's response has its kubeconfig.
-    if is_change || request.uri().path().contains("/service_bindings/") {
+    if is_change || is_credential(request.uri().path()) {
         auditor.confirm(&broker.store).await.map_err(unavailable)?;
     }
     let response = next.run(request).await;

@@ -27,7 +27,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use self::error::Error;
-use super::audit_log::{Entry, Failures};
+use super::audit_log::{Entry, Failures, is_credential};
 use super::audited::unavailable;
 use super::login::attempts::Attempts;
 use super::login::{LoginError, Logins};
@@ -192,14 +192,14 @@ async fn authenticated(
     Ok(response)
 }
 
-/// Keeps an old store from taking orders.
+/// Keeps an old store from taking orders, and a broker with old secrets from returning a kubeconfig.
 async fn audited(
     State(api): State<Arc<Api>>,
     request: Request,
     next: Next,
 ) -> Result<Response, Error> {
     let (is_change, store) = (!request.method().is_safe(), &api.broker.store);
-    if is_change {
+    if is_change || is_credential(request.uri().path()) {
         api.auditor.confirm(store).await.map_err(unavailable)?;
     }
     let response = next.run(request).await;
