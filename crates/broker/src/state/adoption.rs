@@ -87,7 +87,7 @@ pub(super) fn select(
     for (address, order) in opened {
         let Some(order) = order else {
             refused.push(format!(
-                "{address}: its order is damaged, or was not sealed by this platform"
+                "{address}: its order is damaged, or was sealed by another platform or a newer version"
             ));
             continue;
         };
@@ -162,11 +162,11 @@ mod tests {
     #[test]
     fn an_order_counts_only_from_one_of_its_masters() {
         let order = order("k1", 5);
-        let stranger = [203, 0, 113, 1].into();
+        let untrusted_host = [203, 0, 113, 1].into();
         for (from, is_used) in [
             (address(&order, true), true),
             (address(&order, false), false),
-            (stranger, false),
+            (untrusted_host, false),
         ] {
             let mut refused = Vec::new();
             let selected = select(vec![(from, Some(order.clone()))], 0, &mut refused);

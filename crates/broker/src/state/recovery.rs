@@ -255,6 +255,15 @@ impl<'a> Recovery<'a> {
                 other.name
             )));
         }
+        if let Some(other) = namesake {
+            let other_name = other.name.clone();
+            if !transaction.free_instance_id(other).await? {
+                return Ok(Err(format!(
+                    "the cluster {other_name} has its instance ID, and cannot be renamed to {0}.{other_name}: delete the cluster with that ID",
+                    order.instance_id
+                )));
+            }
+        }
         let hosts = order
             .slots
             .iter()
@@ -268,16 +277,6 @@ impl<'a> Recovery<'a> {
             Err(PoolError::Rejected(reason)) => return Ok(Err(reason)),
             leased => leased?,
         };
-        if let Some(mut other) = namesake {
-            // As when a deleted cluster's ID is ordered again.
-            other.instance_id = format!("{}.{}", other.instance_id, other.name);
-            transaction.put(
-                keys::instance(&other.account, &other.instance_id),
-                &other.name,
-                None,
-            );
-            transaction.put(keys::cluster(&other.name), &other, None);
-        }
         let cluster = adoption::record_for(order, older.as_ref(), &plans.cluster);
         transaction.put_cluster(older.as_ref(), &cluster);
         transaction.commit().await?.context(CONFLICT)?;
@@ -406,3 +405,6 @@ pub(crate) async fn resolve(store: &Store) -> Result<(), DatabaseError> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -92,6 +92,14 @@ struct Envelope<T> {
     record: T,
 }
 
+pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
+    let envelope = Envelope {
+        format: FORMAT,
+        record,
+    };
+    serde_json::to_vec(&envelope).expect("records have text keys and UTF-8 paths")
+}
+
 pub(crate) fn decode<T: DeserializeOwned>(entry: &KeyValue) -> Result<T, DatabaseError> {
     decode_value(&entry.key, &entry.value)
 }
@@ -189,14 +197,9 @@ impl<'a, S: TransactionalStore> Transaction<'a, S> {
     }
 
     pub(crate) fn put(&mut self, key: String, record: &impl Serialize, lease: Option<LeaseId>) {
-        let envelope = Envelope {
-            format: FORMAT,
-            record,
-        };
-        let value = serde_json::to_vec(&envelope).expect("records have text keys and UTF-8 paths");
         self.changes.puts.push(Put {
             key,
-            value: value.into(),
+            value: encode(record).into(),
             lease,
         });
     }
@@ -220,6 +223,22 @@ impl<'a, S: TransactionalStore> Transaction<'a, S> {
             }
         }
         self.put(keys::cluster(&cluster.name), cluster, None);
+    }
+
+    /// Gives a cluster the instance ID `ID.NAME`, so that another cluster can overwrite the key of its ID. Returns `false`, and
+    /// writes nothing, if the account already uses that new ID.
+    pub(crate) async fn free_instance_id(
+        &mut self,
+        mut cluster: Cluster,
+    ) -> Result<bool, DatabaseError> {
+        cluster.instance_id = format!("{}.{}", cluster.instance_id, cluster.name);
+        let key = keys::instance(&cluster.account, &cluster.instance_id);
+        if self.entry(&key).await?.is_some() {
+            return Ok(false);
+        }
+        self.put(key, &cluster.name, None);
+        self.put(keys::cluster(&cluster.name), &cluster, None);
+        Ok(true)
     }
 
     /// `None` after a conflict: read and decide again.

@@ -100,12 +100,12 @@ impl Key {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use age::secrecy::ExposeSecret as _;
 
     use super::*;
 
-    fn load(lines: &[&str]) -> Result<Key> {
+    pub(crate) fn load(lines: &[&str]) -> Result<Key> {
         let mut file = tempfile::NamedTempFile::new()?;
         file.write_all(lines.join("\r\n").as_bytes())?;
         Key::load(file.path())

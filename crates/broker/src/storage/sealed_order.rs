@@ -9,6 +9,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::database;
 use super::key::Key;
 use crate::model::clock::Millis;
 use crate::model::record::Cluster;
@@ -34,7 +35,7 @@ pub(crate) fn seal(key: &Key, cluster: &Cluster, now: Millis) -> String {
     let time = now.to_string();
     let mut nonce = [0; NONCE_LEN];
     aws_lc_rs::rand::fill(&mut nonce).expect("AWS-LC aborts if the system has no random numbers");
-    let mut data = serde_json::to_vec(cluster).expect("records have text keys and UTF-8 paths");
+    let mut data = database::encode(cluster);
     cipher(oldest)
         .seal_in_place_append_tag(
             Nonce::assume_unique_for_key(nonce),
@@ -45,7 +46,7 @@ pub(crate) fn seal(key: &Key, cluster: &Cluster, now: Millis) -> String {
     format!("{time} {}", STANDARD.encode([&nonce[..], &data].concat()))
 }
 
-/// `None` if the text is damaged or forged, or another platform's.
+/// `None` if the text is damaged or forged, or was sealed by another platform or in a newer format of the records.
 pub(crate) fn open(key: &Key, sealed: &str) -> Option<OpenedOrder> {
     let (time, encoded) = sealed.trim_end().split_once(' ')?;
     let bytes = STANDARD.decode(encoded).ok()?;
@@ -56,7 +57,7 @@ pub(crate) fn open(key: &Key, sealed: &str) -> Option<OpenedOrder> {
         let plaintext = cipher(secret)
             .open_in_place(nonce, Aad::from(time), &mut data)
             .ok()?;
-        serde_json::from_slice(plaintext).ok()
+        database::decode_value("order", plaintext).ok()
     })?;
     Some(OpenedOrder {
         sealed_at: time.parse().ok()?,
@@ -75,18 +76,15 @@ fn cipher(secret: &str) -> LessSafeKey {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use age::secrecy::ExposeSecret as _;
 
     use super::*;
     use crate::fixtures;
     use crate::storage::key::RETIRED;
+    use crate::storage::key::tests::load;
 
     fn key_of(lines: &[&str]) -> Key {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        file.write_all(lines.join("\n").as_bytes()).unwrap();
-        Key::load(file.path()).unwrap()
+        load(lines).unwrap()
     }
 
     #[test]

@@ -49,8 +49,11 @@ pub(crate) async fn provision(
             if !is_free {
                 return orders::check_repeat(&cluster, order).map(|()| cluster);
             }
-            if !is_source {
-                set_aside(&mut transaction, cluster).await?;
+            if !is_source && !transaction.free_instance_id(cluster).await? {
+                return Err(Rejection::Conflict(
+                    "a deleted cluster has this name and cannot be renamed: choose another name"
+                        .to_owned(),
+                ));
             }
         }
         let (before, mut cluster) = match source {
@@ -88,23 +91,6 @@ pub(crate) async fn provision(
             return Ok(cluster);
         }
     }
-}
-
-/// Renames a deleted cluster. Its old ID's key is left for the new cluster to overwrite.
-async fn set_aside(
-    transaction: &mut Transaction<'_>,
-    mut deleted: Cluster,
-) -> Result<(), Rejection> {
-    deleted.instance_id = format!("{}.{}", deleted.instance_id, deleted.name);
-    let key = keys::instance(&deleted.account, &deleted.instance_id);
-    if transaction.entry(&key).await?.is_some() {
-        return Err(Rejection::Conflict(
-            "a deleted cluster has this name and cannot be renamed: choose another name".to_owned(),
-        ));
-    }
-    transaction.put(key, &deleted.name, None);
-    transaction.put(keys::cluster(&deleted.name), &deleted, None);
-    Ok(())
 }
 
 /// The name of the cluster that had the instance ID `source` before a failed restore, or else `source` itself.

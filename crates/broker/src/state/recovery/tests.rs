@@ -1,0 +1,127 @@
+//! Adoption with a real store and a real pool.
+
+use age::secrecy::ExposeSecret as _;
+use config::pool::PoolFile;
+use tempfile::TempDir;
+
+use super::*;
+use crate::fixtures;
+use crate::storage::key::tests::load;
+
+/// A broker's files, and a cluster whose hosts are in its pool.
+struct Installation {
+    config: BrokerConfig,
+    key: Key,
+    pool: Pool,
+    cluster: Cluster,
+    _directory: TempDir,
+}
+
+impl Installation {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = fixtures::config();
+        config.state = directory.path().join("state");
+        let mut cluster = fixtures::running();
+        cluster.account.clone_from(&config.accounts[0].name);
+        cluster.release.bundle = directory.path().to_owned();
+        let mut hosts = Vec::new();
+        for (index, slot) in (1..).zip(&mut cluster.slots) {
+            let host = slot.host.as_mut().unwrap();
+            host.id = format!("h{index}");
+            host.address = [10, 0, 0, index].into();
+            hosts.push(format!("{{name: {}, address: {}}}", host.id, host.address));
+        }
+        let text = format!("{{state: pool, hosts: [{}]}}", hosts.join(", "));
+        let pool_file = PoolFile::parse(&text, &directory.path().join("pool.yaml")).unwrap();
+        let identity = age::pq::Identity::generate().to_string();
+        Self {
+            config,
+            key: load(&[identity.expose_secret()]).unwrap(),
+            pool: Pool(pool_file),
+            cluster,
+            _directory: directory,
+        }
+    }
+
+    /// Presents the cluster's order to a store that is current.
+    async fn adopt(&self, recovery: &Recovery<'_>) -> AdoptionReport {
+        let master = self.cluster.slots[0].host.as_ref().unwrap();
+        let presented = [PresentedOrder {
+            address: master.address,
+            sealed: sealed_order::seal(&self.key, &self.cluster, 1000),
+        }];
+        let plans = fixtures::plans();
+        let report = recovery.adopt(&presented, None, &self.key, &plans, &self.pool);
+        report.await.unwrap()
+    }
+
+    /// Records another cluster of the same account.
+    async fn record(&self, recovery: &Recovery<'_>, name: &str, instance_id: &str, phase: Phase) {
+        let other = Cluster {
+            name: name.to_owned(),
+            instance_id: instance_id.to_owned(),
+            phase,
+            ..self.cluster.clone()
+        };
+        let mut transaction = Transaction::begin(&recovery.store);
+        transaction.put_cluster(None, &other);
+        transaction.commit().await.unwrap().unwrap();
+    }
+
+    async fn name_of(&self, recovery: &Recovery<'_>, instance_id: &str) -> Option<String> {
+        let mut transaction = Transaction::begin(&recovery.store);
+        let cluster = transaction.instance(&self.cluster.account, instance_id);
+        Some(cluster.await.unwrap()?.name)
+    }
+
+    fn leased_hosts(&self) -> usize {
+        let request = crate::hosts::provider::List {
+            cluster: self.cluster.name.clone(),
+        };
+        self.pool.list(&request).unwrap().hosts.len()
+    }
+}
+
+#[tokio::test]
+async fn an_unknown_cluster_gets_its_hosts_and_the_id_of_a_deleted_one() {
+    let installation = Installation::new();
+    let recovery = Recovery::open(&installation.config).await.unwrap();
+    installation
+        .record(&recovery, "k0", "1", Phase::Deleted)
+        .await;
+    for _ in 0..2 {
+        let report = installation.adopt(&recovery).await;
+        assert_eq!(report.refused, [""; 0]);
+        assert_eq!(installation.name_of(&recovery, "1").await.unwrap(), "k1");
+        assert_eq!(installation.name_of(&recovery, "1.k0").await.unwrap(), "k0");
+        assert_eq!(
+            installation.leased_hosts(),
+            installation.cluster.slots.len()
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_adoption_takes_no_id_from_a_running_cluster() {
+    let namesake = [("k0", "1", Phase::Running)];
+    let holder_of_the_new_id = [("k0", "1", Phase::Deleted), ("k2", "1.k0", Phase::Running)];
+    for others in [&namesake[..], &holder_of_the_new_id] {
+        let installation = Installation::new();
+        let recovery = Recovery::open(&installation.config).await.unwrap();
+        for (name, instance_id, phase) in others {
+            installation
+                .record(&recovery, name, instance_id, *phase)
+                .await;
+        }
+        let report = installation.adopt(&recovery).await;
+        assert_eq!(report.refused.len(), 1, "{report:?}");
+        assert_eq!(installation.leased_hosts(), 0);
+        for (name, instance_id, _) in others {
+            assert_eq!(
+                installation.name_of(&recovery, instance_id).await.unwrap(),
+                *name
+            );
+        }
+    }
+}
