@@ -83,6 +83,37 @@ fn a_recorded_backup_outlasts_the_leader() {
 }
 
 #[test]
+fn a_replica_keeps_a_recorded_backup_that_the_leader_has_lost() {
+    let site = Site::new();
+    let first = start(&site, "a");
+    let name = create_and_delete(&first, "shop");
+    let directory = first.directory().join("own").join(&name);
+    let recorded = backups(&first, &name);
+    for file in ["expired", "other"] {
+        fs::write(directory.join(file), "").unwrap();
+    }
+    let second = start(&site, "b");
+    wait_for(&second, &["a leads", "b"]);
+    second.stop();
+    for file in recorded
+        .iter()
+        .map(|(file, _)| file.as_str())
+        .chain(["expired"])
+    {
+        fs::remove_file(directory.join(file)).unwrap();
+    }
+    second.run();
+    let kept = until("the replica to drop the expired file", || {
+        let files = backups(&second, &name);
+        files
+            .iter()
+            .all(|(file, _)| file != "expired")
+            .then_some(files)
+    });
+    assert!(!recorded.is_empty() && recorded.iter().all(|file| kept.contains(file)));
+}
+
+#[test]
 fn a_broker_that_has_missed_a_backup_leads_only_when_promoted() {
     let site = Site::new();
     let first = start(&site, "a");

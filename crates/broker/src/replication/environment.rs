@@ -3,9 +3,10 @@
 //! The protocol is written as futures so that the simulation can interleave and suspend its steps on one thread. In a real broker,
 //! calls to other brokers block, so a future that makes them must run with `block_on` on a thread of its own.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::resume_unwind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Instant;
 
@@ -15,8 +16,9 @@ use store::Store;
 
 use super::connection::{Call, Peer};
 use super::roster::Member;
+use crate::model::record::Cluster;
 use crate::shared::Broker;
-use crate::storage::database::{Transaction, TransactionalStore};
+use crate::storage::database::{Transaction, TransactionalStore, keys};
 use crate::storage::view::View;
 
 /// One broker process, real or simulated.
@@ -28,6 +30,8 @@ pub(crate) trait Environment {
     fn view(&self) -> &View;
     /// The broker's backup directory.
     fn directory(&self) -> &Path;
+    /// The backup files that a cluster's record lists now, relative to that cluster's directory.
+    async fn recorded_backups(&self, cluster: &str) -> Result<BTreeSet<PathBuf>>;
     fn now(&self) -> Instant;
     fn connect(&self, member: &Member) -> Result<Self::Connection>;
     /// Makes the calls concurrently, and returns their results in the same order.
@@ -59,6 +63,12 @@ impl Environment for Broker {
 
     fn directory(&self) -> &Path {
         &self.config.backups.directory
+    }
+
+    async fn recorded_backups(&self, cluster: &str) -> Result<BTreeSet<PathBuf>> {
+        let record: Option<Cluster> = self.transaction().get(&keys::cluster(cluster)).await?;
+        let backups = record.into_iter().flat_map(|record| record.backups);
+        Ok(backups.map(|backup| backup.file.into()).collect())
     }
 
     fn now(&self) -> Instant {

@@ -1,7 +1,7 @@
 //! Copies the leader's backups.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -107,7 +107,7 @@ impl Follower {
         let leader = self
             .other_leader(&roster)
             .context("no other broker leads")?;
-        self.copy(broker.directory(), &mut leader.connect(broker)?, cluster)
+        self.copy(broker, &mut leader.connect(broker)?, cluster)
             .await?;
         Ok(mirror::sync(broker.directory())?)
     }
@@ -121,7 +121,7 @@ impl Follower {
         self.lock().pending.extend(clusters.iter().cloned());
         let mut failure = None;
         while let Some(cluster) = self.next(failure.is_none()) {
-            if let Err(error) = self.copy(directory, &mut client, &cluster).await {
+            if let Err(error) = self.copy(broker, &mut client, &cluster).await {
                 // One cluster must not keep the others from being copied.
                 failure = Some(error.context(cluster));
                 client.confirm_term().await?;
@@ -159,7 +159,7 @@ impl Follower {
 
     async fn copy(
         &self,
-        directory: &Path,
+        broker: &impl Environment,
         client: &mut LeaderClient<'_, impl Environment>,
         cluster: &str,
     ) -> Result<()> {
@@ -174,11 +174,16 @@ impl Follower {
             }
             copied.await;
         }
+        let directory = broker.directory();
         let staging = directory.join(mirror::INCOMING).join(cluster);
         let result = mirror::copy(
             &mut ClusterDirectory { client, cluster },
             &directory.join(cluster),
             &staging,
+            async || {
+                let recorded = broker.recorded_backups(cluster).await;
+                recorded.map_err(io::Error::other)
+            },
         )
         .await;
         self.lock().busy.remove(cluster);

@@ -2,7 +2,7 @@
 //!
 //! A copy counts only if the directory was the same before and after. It is then as consistent as after a crash.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
@@ -73,10 +73,13 @@ pub(crate) fn list(root: &Path) -> io::Result<Listing> {
 }
 
 /// Makes `target` a copy of `source`. It changes only when `staging` has all new files, and keeps its files if the source has none.
+///
+/// `recorded` returns the files that must exist. If the source lacks one of those, it has lost it, so `target` keeps its own.
 pub(crate) async fn copy(
     source: &mut impl Source,
     target: &Path,
     staging: &Path,
+    recorded: impl AsyncFnOnce() -> io::Result<BTreeSet<PathBuf>>,
 ) -> io::Result<()> {
     let local = list(target)?;
     let mut wanted = source.list().await?;
@@ -104,7 +107,11 @@ pub(crate) async fn copy(
                 backups::create_directory(to.parent().unwrap_or(target))?;
                 fs::rename(staging.join(path), to)?;
             }
-            let obsolete = Vec::from_iter(local.keys().filter(|it| !wanted.contains_key(*it)));
+            let mut obsolete = Vec::from_iter(local.keys().filter(|it| !wanted.contains_key(*it)));
+            if !obsolete.is_empty() {
+                let recorded = recorded().await?;
+                obsolete.retain(|path| !recorded.contains(*path));
+            }
             if let [first, others @ ..] = &obsolete[..] {
                 let name = format!(
                     "{} and {} more of that replica",
@@ -157,7 +164,10 @@ pub(crate) fn sync(directory: &Path) -> io::Result<()> {
 
 /// Runs a [`copy`] from a source on this host, which needs no runtime.
 fn copy_locally(source: &mut impl Source, target: &Path, staging: &Path) -> io::Result<()> {
-    match pin!(copy(source, target, staging)).poll(&mut Context::from_waker(Waker::noop())) {
+    let recorded = async || Ok(BTreeSet::new());
+    match pin!(copy(source, target, staging, recorded))
+        .poll(&mut Context::from_waker(Waker::noop()))
+    {
         Poll::Ready(result) => result,
         Poll::Pending => unreachable!("a local source never suspends"),
     }

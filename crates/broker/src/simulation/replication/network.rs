@@ -1,16 +1,18 @@
 //! The simulated connections between brokers.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use store::Range;
 
 use super::faults::Fault;
-use super::process::{SimulatedBroker, write_file};
+use super::process::{RECORDED, SimulatedBroker, write_file};
 use crate::model::clock::after;
 use crate::replication::connection::{Call, IDLE_TIMEOUT};
 use crate::replication::environment::{Environment, PeerConnection};
@@ -38,6 +40,13 @@ impl Environment for SimulatedBroker {
 
     fn directory(&self) -> &Path {
         &self.process.directory
+    }
+
+    async fn recorded_backups(&self, cluster: &str) -> Result<BTreeSet<PathBuf>> {
+        let prefix = format!("{RECORDED}{cluster}/");
+        let entries = self.transaction().read(Range::prefix(&prefix)).await?;
+        let files = entries.iter().map(|entry| &entry.key[prefix.len()..]);
+        Ok(files.map(PathBuf::from).collect())
     }
 
     fn now(&self) -> Instant {
