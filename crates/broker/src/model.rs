@@ -10,6 +10,7 @@ pub mod obstacle;
 pub(crate) mod random;
 pub mod rejection;
 
+pub(crate) mod lookup;
 pub mod parameters;
 
 pub mod record;

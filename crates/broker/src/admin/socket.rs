@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::protocol::{BindingSelection, Request, RolloutOptions, SOCKET_FILE, TIMEOUT};
 use super::reporter;
 use crate::decisions::commands;
+use crate::model::lookup;
 use crate::model::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
 use crate::model::rejection::Rejection;
 use crate::replication;
@@ -233,27 +234,15 @@ fn details(broker: &Broker, wanted: &str) -> Result<Vec<u8>, Rejection> {
     Ok(encode(Ok(reporter(broker).details(&cluster, is_claimed))))
 }
 
-/// A name comes first: a tenant chooses its instance IDs, and could choose the name of another's cluster.
 fn find(broker: &Broker, wanted: &str) -> Result<(Arc<Cluster>, bool), Rejection> {
-    let mut clusters = broker.view.snapshot().clusters;
-    if let Some(index) = clusters.iter().position(|it| it.0.name == wanted) {
-        return Ok(clusters.swap_remove(index));
-    }
-    clusters.retain(|it| it.0.instance_id == wanted);
-    if clusters.len() > 1 {
-        let names: Vec<&str> = clusters.iter().map(|it| it.0.name.as_str()).collect();
-        return Err(Rejection::Conflict(format!(
-            "several accounts use the instance ID {}: name one of the clusters {}",
-            quoted(wanted),
-            names.join(", ")
-        )));
-    }
-    clusters
-        .pop()
-        .ok_or_else(|| match broker.view.is_connected() {
-            true => operator::unknown(wanted),
-            false => Rejection::Unavailable,
-        })
+    let clusters = broker.view.snapshot().clusters;
+    lookup::by_name_or_instance_id(clusters, wanted, |(cluster, _)| {
+        (&cluster.name, &cluster.instance_id)
+    })?
+    .ok_or_else(|| match broker.view.is_connected() {
+        true => operator::unknown(wanted),
+        false => Rejection::Unavailable,
+    })
 }
 
 /// Waits for the view to show a record's last change, so that the operator's next command sees it.
