@@ -18,7 +18,7 @@ use super::secrets::Secret;
 use super::tests::source_of;
 use crate::model::render::platform::Source;
 
-/// How many states of each run a test resumes from by default.
+/// How many states of each run a test resumes from by default, besides the first.
 const SAMPLES: usize = 2;
 
 fn source(hosts: &[u8]) -> Arc<Source> {
@@ -62,11 +62,12 @@ fn assert_resumes(start: &World, before: &World, command: &Command, mishap: impl
         0 => states.len().div_ceil(SAMPLES),
         _ => 1,
     };
-    let sample = states
-        .into_iter()
-        .skip((stride / 2 + number("GATEHOUSE_SEED")) % stride)
-        .step_by(stride);
-    for mut world in sample {
+    let offset = (stride / 2 + number("GATEHOUSE_SEED")) % stride;
+    for (index, mut world) in states.into_iter().enumerate() {
+        // In the first state, only the run's marker has the request.
+        if index > 0 && index % stride != offset {
+            continue;
+        }
         eprintln!("killed at: {}", world.last_step);
         mishap(&mut world);
         world.recover(command);
