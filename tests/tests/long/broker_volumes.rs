@@ -44,7 +44,7 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
 
     // The backup has every row, but the tenant allows no rollback.
     update(&mut platform, &json!({"back_up_volumes": true}));
-    update(&mut platform, &json!({"max_data_loss": "0"}));
+    set_max_data_loss(&platform, "0");
     platform.power_off(&host).unwrap();
     let status = platform
         .wait_for_cluster(name, |it| {
@@ -58,7 +58,7 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
             && status["nodes"][1]["name"] == "worker-3",
         "{status:#}"
     );
-    update(&mut platform, &json!({"max_data_loss": "1h"}));
+    set_max_data_loss(&platform, "1h");
     settle_on(&mut platform, name, "worker-4");
     database.check("a dead worker").unwrap();
     let instance = tenant
@@ -199,6 +199,13 @@ fn update(platform: &mut Platform, parameters: &Value) {
             &Request::update("shop", parameters),
         )
         .unwrap();
+}
+
+/// This changes no host, so the broker starts no operation.
+fn set_max_data_loss(platform: &Platform, limit: &str) {
+    let request = Request::update("shop", &json!({"max_data_loss": limit}));
+    let response = platform.tenant("acme").send(&request).unwrap();
+    response.with_status(200).unwrap();
 }
 
 /// Waits until the cluster is healthy with only this worker, gives it the image, and returns its host.
