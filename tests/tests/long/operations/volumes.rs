@@ -312,8 +312,14 @@ fn a_bucket_holds_backups_up_to_the_quota(cluster: &SharedCluster) {
     assert!(back_up(1).contains("volume_backups.quota"));
     assert!(provision(site, "status", 1).contains("the last backup of default/data-a-0 failed"));
     assert_eq!(copies(), 1, "the rejected backup is deleted");
-    // It has the volume's previous data.
-    cluster.is_restored_from(files().last().unwrap());
+    // The newest backup has the volume's previous data. The current data is too large for an undo point.
+    let newest = files().pop_last().unwrap();
+    let restore = format!("restore {newest} --identity backup.key --yes --claim default/data-a-0");
+    let mebibytes = || cluster.inside("a", "echo $(($(stat -c %s /data/random) >> 20))");
+    assert!(provision(site, &restore, 1).contains("--without-undo"));
+    assert_eq!(mebibytes(), "60");
+    provision(site, &format!("{restore} --without-undo"), 0);
+    assert_eq!(mebibytes(), "30");
     back_up(0);
     site.edit_cluster(&bucket, "quota: 1GiB").unwrap();
 }
