@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::panic::resume_unwind;
+use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
 use config::broker::{BrokerConfig, PlansFile};
@@ -268,12 +270,16 @@ impl<'a> Recovery<'a> {
             .slots
             .iter()
             .filter_map(|slot| Some((order.key_of(&slot.name), slot.host.clone()?)));
-        let leased = match pool.adopt(
-            &order.name,
-            &order.tenant,
-            &Vec::from_iter(hosts),
-            is_store_older,
-        ) {
+        let hosts = Vec::from_iter(hosts);
+        // A pool in etcd blocks on a runtime of its own, which must not happen on a thread of this one.
+        let leased = thread::scope(|scope| {
+            let adopt = || pool.adopt(&order.name, &order.tenant, &hosts, is_store_older);
+            scope
+                .spawn(adopt)
+                .join()
+                .unwrap_or_else(|panic| resume_unwind(panic))
+        });
+        let leased = match leased {
             Err(PoolError::Rejected(reason)) => return Ok(Err(reason)),
             leased => leased?,
         };

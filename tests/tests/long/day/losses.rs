@@ -49,7 +49,30 @@ fn only_requests_in_flight_on_a_destroyed_host_fail() {
     let mut day = Day::start(platform, bundle, office, shops, ACME).unwrap();
     day.audited_hosts = None;
     day.run(&mut Checks::default(), CLIENTS, OPERATIONS);
+    forget_and_adopt(&day).unwrap();
     day.platform.run_on_cluster("acme", &["verify"]).unwrap();
+}
+
+/// Deletes acme's records from etcd, which also has the pool's leases.
+fn forget_and_adopt(day: &Day) -> Result<()> {
+    let platform = &day.platform;
+    let name = platform.cluster_status("acme")?["name"].take();
+    let name = name.as_str().context("the cluster has no name")?;
+    platform.on_edge(&format!(
+        "for key in cluster/{name} instance/acme/acme binding/{name}/; do
+            /opt/gatehouse/bin/etcdctl --endpoints https://127.0.0.1:2379 --cacert /etc/etcd/pki/ca.crt \\
+                --cert /etc/etcd/pki/root.crt --key /etc/etcd/pki/root.key del --prefix /gatehouse-broker/$key
+        done"
+    ))?;
+    let output = platform
+        .site
+        .provision(&["platform", "adopt", POOL[0]], 0)?;
+    let output = output.stdout + &output.stderr;
+    ensure!(output.contains(&format!("{name}: adopted as")), "{output}");
+    let tenant = platform.tenant_at("acme", &day.office);
+    platform.log_in(&tenant)?;
+    let holder = wait::until_ok("a binding", || platform.bind(&tenant, "acme", "adopted"))?;
+    holder.kubectl(&["get", "nodes"]).map(drop)
 }
 
 /// Destroys `old` while it leads and works on an order.
