@@ -77,6 +77,16 @@ impl Problem {
         self
     }
 
+    /// Gives the problem another remedy if it has this one.
+    pub(crate) fn replace_remedy(&mut self, old: &str, new: &str) {
+        if self.remedy.as_deref() == Some(old)
+            && let Some(condition) = self.what.strip_suffix(old)
+        {
+            self.what = format!("{condition}{new}");
+            self.remedy = Some(new.to_owned());
+        }
+    }
+
     pub(crate) fn owned_by(self, owner: Owner) -> Self {
         Self { owner, ..self }
     }

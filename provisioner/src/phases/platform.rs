@@ -10,6 +10,7 @@ mod execution;
 pub(crate) mod pool;
 mod revocation;
 mod secrets;
+pub(crate) mod unrevoked;
 
 use std::ops::ControlFlow;
 
@@ -50,7 +51,13 @@ pub(crate) const RUN_MARKER: &str = "/var/lib/gatehouse/platform-run.json";
 
 /// What each master is asked, by name.
 pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
-    let files = [Record::PATH, KNOWN_HOSTS, SSH_KEY, RUN_MARKER];
+    let files = [
+        Record::PATH,
+        KNOWN_HOSTS,
+        SSH_KEY,
+        RUN_MARKER,
+        unrevoked::PATH,
+    ];
     let files = files.map(|path| (path.to_owned(), Call::File(path.to_owned())));
     let shell = |script: String| Call::Command(vec!["sh".to_owned(), "-c".to_owned(), script]);
     let checks = [

@@ -64,7 +64,7 @@ pub(super) fn run(client: &Client, args: &UnbindArgs) -> Result<u8> {
             (count, since) = (left.len(), Instant::now());
         } else if since.elapsed() > MAX_STALL {
             bail!(
-                "these bindings are still valid: repair their clusters, and run this command again{}",
+                "these bindings are still valid: repair their clusters before the next attempt{}",
                 String::from_iter(left.iter().map(line))
             );
         }

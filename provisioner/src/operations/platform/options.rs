@@ -11,12 +11,12 @@ use crate::backup::platform as archive;
 use crate::host::site::Site;
 use crate::model::catalog::parse_time;
 use crate::model::plan::action::{PlatformBackup, PlatformChange};
-use crate::model::plan::{Action, Plan, PlatformPart, PlatformRun, View};
+use crate::model::plan::{Action, FieldChange, Plan, PlatformPart, PlatformRun, View};
 use crate::model::problem::{Code, Problem};
-use crate::model::render::platform::{Record, Source};
+use crate::model::render::platform::{Edit, Fields, Record, Source};
 use crate::operations::backup::KeyPair;
 use crate::phases::etcd::recovery;
-use crate::phases::platform::report;
+use crate::phases::platform::{report, unrevoked};
 use crate::planning::survey::platform::pending::{self, RunMarker};
 use crate::planning::survey::platform::review::{Review, Usage};
 use crate::planning::survey::platform::rotation::{self, RotationRequest};
@@ -79,6 +79,7 @@ impl Options {
             secrets: self.rotate.clone(),
             new_passwords: self.new_passwords.clone(),
             revokes_bindings: self.revoke_bindings,
+            changes_access: false,
         };
         pending::add_unrecorded_request(view, &record, &mut request);
         if let Some((backup, header)) = self.backup.as_ref().zip(header.as_ref()) {
@@ -113,7 +114,11 @@ impl Options {
             .iter()
             .find(|it| it.host.name == first && record.has_broker());
         let usage = broker.and_then(|it| usage::ask(site, &it.host.name));
-        let mut reviewed = self.review(&source, &record, usage.as_ref(), &site.environment.holder);
+        let started = pending::started_file(view, &record);
+        let holder = &site.environment.holder;
+        let mut reviewed = self.review(&source, &record, started, usage.as_ref(), holder);
+        // Later rounds list the same changes, and need no other serial.
+        request.changes_access |= !self.is_logged && self.leaves_out_access(&reviewed.changes);
         if let Some((broker, usage)) = broker.zip(usage.as_ref()).filter(|_| !self.has_run) {
             reviewed.reinstalled =
                 usage::reinstalled(site, view, &broker.host.name, &source, usage)?;
@@ -121,6 +126,13 @@ impl Options {
             if record.generation > 0 || !record.rotation.former_ssh_keys.is_empty() {
                 reviewed.locked_out = usage::locked_out(site, &broker.host.name, &source, usage);
             }
+        }
+        if !self.has_run {
+            reviewed
+                .locked_out
+                .extend(unrevoked::listed(view, &source.spec));
+            reviewed.locked_out.sort();
+            reviewed.locked_out.dedup();
         }
         let fleet = broker
             .filter(|_| record.has_shared_broker)
@@ -145,6 +157,7 @@ impl Options {
             skip: self.skip.iter().cloned().collect(),
             request,
             record_serial: record.serial,
+            file: reviewed.applied.clone(),
         };
         let platform = state::platform(view, &source, record);
         let run = PlatformRun {
@@ -222,11 +235,18 @@ impl Options {
         audit::record(site, &words.join(" "));
     }
 
-    /// `usage`: `None` if the broker has not reported it.
+    /// Whether a host is left out of a change of who may log in.
+    fn leaves_out_access(&self, changes: &[FieldChange]) -> bool {
+        let mut fields = changes.iter().map(|change| &change.field);
+        !self.without.is_empty() && fields.any(|field| edits::concerns_access(field))
+    }
+
+    /// `started`: the file of an unfinished run, which may be in force on some hosts. `usage`: `None` if the broker has not reported it.
     fn review(
         &self,
         source: &Source,
         record: &Record,
+        started: Option<(Fields, Vec<Edit>)>,
         usage: Option<&Usage>,
         holder: &str,
     ) -> PlatformRun {
@@ -238,9 +258,20 @@ impl Options {
             record,
             usage: usage.unwrap_or(&unknown),
         };
-        let (changes, mut problems) = (review.changes(), review.problems());
+        let mut latest = record.clone();
+        if let Some(started) = started {
+            (latest.fields, latest.edits) = started;
+        }
+        let since_latest = Review {
+            record: &latest,
+            ..review
+        };
+        let mut changes = [since_latest.changes(), review.changes()].concat();
+        changes.sort_by(|one, other| one.field.cmp(&other.field));
+        changes.dedup_by(|later, first| later.field == first.field);
+        let mut problems = review.problems();
         if !self.revert {
-            problems.extend(review.reverts(author));
+            problems.extend(since_latest.reverts(author));
         }
         if usage.is_none() && record.has_broker() && !changes.is_empty() {
             let what = "it cannot be asked, so the changes are not checked against its clusters";
@@ -257,9 +288,18 @@ impl Options {
             problems.push(Code::Broker.at("accounts", false, what));
         }
         let replaces_secrets = !self.rotate.is_empty() || !self.new_passwords.is_empty();
-        if replaces_secrets && !self.without.is_empty() && !source.has_secrets_serial {
-            let what = "the platform's bundle is too old to disable a host that misses a rotation, and that host would accept the old secrets: keep it off the network until `apply` includes it";
+        let must_disable =
+            (replaces_secrets && !self.without.is_empty()) || self.leaves_out_access(&changes);
+        if must_disable && !source.has_secrets_serial {
+            let what = "the platform's bundle is too old to disable a host that misses this change, and that host would accept the old logins: keep it off the network until `apply` includes it";
             problems.push(Code::Broker.at("--without", false, what));
+        }
+        if self.rotate.contains(&Secret::Cas) || !record.rotation.ca_stages.is_empty() {
+            let routers = source.spec.routers.iter();
+            for router in routers.filter(|host| self.without.contains(&host.name)) {
+                let what = "it misses the new CAs, so the clusters will reject its router: keep its address out of DNS until `apply` includes it";
+                problems.push(Code::Router.at(router.name.clone(), false, what));
+            }
         }
         let mut hosts = source.spec.pool.iter().flat_map(|it| &it.value.hosts);
         if self.rotate.contains(&Secret::SshKey)
@@ -268,7 +308,7 @@ impl Options {
             let what = "your own keys, and those on a provider's hosts, are not replaced: see \"Secrets\" in docs/operator/platform.md";
             problems.push(Code::Broker.at("ssh-key", source.spec.pool.is_none(), what));
         }
-        let mut applied = record.clone();
+        let mut applied = latest;
         edits::record(
             &mut applied,
             fields,
@@ -328,4 +368,66 @@ impl Options {
 
 fn backup_key() -> String {
     KeyPair::generate().identity.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planning::survey::platform::tests::source_of;
+
+    fn source(accounts: &str) -> std::sync::Arc<Source> {
+        let example = include_str!("../../../../config/examples/platform.yaml");
+        source_of(&format!("{example}accounts: [{accounts}]\n"))
+    }
+
+    #[test]
+    fn a_file_that_undoes_an_interrupted_edit_is_listed_and_refused() {
+        let open = source("{name: admin}");
+        let locked = source("{name: admin, locked: true}");
+        let record = Record {
+            fields: edits::fields(&open),
+            ..Record::default()
+        };
+        let options = Options::default();
+        let started = options
+            .review(&locked, &record, None, None, "first@a")
+            .applied;
+
+        let repeated = options.review(&locked, &record, started.clone(), None, "second@b");
+        assert_eq!(
+            repeated.changes[0].to_string(),
+            "+ accounts[admin].locked: true"
+        );
+        assert!(repeated.problems.is_empty() && repeated.applied == started);
+
+        let outdated = options.review(&open, &record, started, None, "second@b");
+        assert_eq!(
+            outdated.changes[0].to_string(),
+            "- accounts[admin].locked: true"
+        );
+        assert!(outdated.problems[0].fatal && outdated.problems[0].what.contains("first@a"));
+    }
+
+    #[test]
+    fn only_a_host_that_is_left_out_of_a_change_of_access_is_disabled() {
+        let record = Record {
+            fields: edits::fields(&source("{name: admin}, {name: ops}")),
+            ..Record::default()
+        };
+        let without = Options {
+            without: ["edge-3".to_owned()].into(),
+            ..Options::default()
+        };
+        for (accounts, is_change) in [
+            ("{name: admin}, {name: ops}", false),
+            ("{name: admin}", true),
+            ("{name: admin, locked: true}, {name: ops}", true),
+        ] {
+            let changes = without
+                .review(&source(accounts), &record, None, None, "")
+                .changes;
+            assert_eq!(without.leaves_out_access(&changes), is_change, "{accounts}");
+            assert!(!Options::default().leaves_out_access(&changes));
+        }
+    }
 }

@@ -16,7 +16,8 @@ pub(crate) fn write(site: &Site<'_>, view: &View<'_>) -> Result<()> {
     for seen in view.masters() {
         let file = NewFile {
             path: RUN_MARKER.to_owned(),
-            mode: 0o644,
+            // The file's fields may have secrets.
+            mode: 0o600,
             owner: None,
             source: Source::Text(text.clone()),
         };

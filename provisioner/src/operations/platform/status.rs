@@ -23,9 +23,9 @@ use crate::model::state::isolation::guard;
 use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
 use crate::operations::status::{HostStatus, of_hosts};
-use crate::phases::etcd::recovery;
-use crate::phases::platform::{FLEET, fleet_query, is_bundle_damaged};
-use crate::planning::survey::platform::pending::pending_work;
+use crate::phases::etcd::{is_asleep, recovery};
+use crate::phases::platform::{FLEET, fleet_query, is_bundle_damaged, unrevoked};
+use crate::planning::survey::platform::pending::{PendingWork, RunMarker, Situation, pending_work};
 
 /// Covers the first certificate from an ACME CA.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -196,11 +196,29 @@ fn inspect(
         );
     }
     let pending = pending_work(&view, &platform.record);
+    let remedy = pending.as_ref().map_or_else(
+        || RunMarker::default().advise_apply(unreachable.keys()),
+        PendingWork::remedy,
+    );
+    // A tenant can keep its own worker unreachable, so this does not make the platform unhealthy.
+    let unrevoked = unrevoked::listed(&view, &platform.source.spec);
+    if !unrevoked.is_empty() {
+        warnings.push(format!(
+            "the broker's old SSH key may still be valid on {}, which a rotation could not reach: when that is fixed, {remedy}",
+            unrevoked.join(", ")
+        ));
+    }
+    let names_quorum = pending
+        .as_ref()
+        .is_some_and(|work| matches!(work.situation, Situation::LostQuorum { .. }));
+    if platform.has_etcd && is_asleep(&view) && !names_quorum {
+        broker_problems.push(format!(
+            "etcd has no quorum, so routers serve their last known routes and no broker works: {remedy}"
+        ));
+    }
     let mut cas = view.masters().flat_map(|it| it.facts.authorities.values());
     if pending.is_none() && cas.any(|it| it.len() > 1) {
-        broker_problems.push(
-            "a rotation of the CAs is unfinished: run `provisioner platform apply`".to_owned(),
-        );
+        broker_problems.push(format!("a rotation of the CAs is unfinished: {remedy}"));
     }
     broker_problems.extend(pending.map(|work| work.to_string()));
     let mut broker_problems = Vec::from_iter(
@@ -227,7 +245,15 @@ fn inspect(
                 )
             }),
     );
-    let etcd = platform.has_etcd.then(|| health::etcd::Report::of(&view));
+    let mut etcd = platform.has_etcd.then(|| health::etcd::Report::of(&view));
+    let plain_apply = Target::Platform.advise(Remedy::Apply);
+    let sections = hosts.iter_mut().map(|host| &mut host.problems);
+    for problem in sections
+        .chain(etcd.iter_mut().map(|report| &mut report.problems))
+        .flatten()
+    {
+        problem.replace_remedy(&plain_apply, &remedy);
+    }
     let mut status = PlatformStatus {
         problems: Vec::new(),
         healthy: false,

@@ -11,7 +11,7 @@ use config::platform::PlatformSpec;
 use config::pool::parse_host_key;
 use serde::Deserialize;
 
-use super::broker;
+use super::{broker, unrevoked};
 use crate::host::remote::Connection;
 use crate::host::site::{Site, all};
 use crate::model::plan::View;
@@ -127,6 +127,9 @@ pub(super) fn change_keys(
         failed.len() < 2 || !done.is_empty(),
         "the broker cannot log in to any host of the pool: check its network, and apply"
     );
+    if !remove.is_empty() {
+        unrevoked::replace(site, &failed)?;
+    }
     if !failed.is_empty() {
         site.environment.notice(&format!(
             "warning: the broker cannot log in to {}, where its old SSH key stays and the new one may be missing: run `provisioner platform apply` when that is fixed",
@@ -182,8 +185,16 @@ pub(super) fn regain(
         }
     }
     site.environment.cancel.check()?;
-    let done = run_on_hosts(site, broker, &authorized, script)?;
-    for name in authorized.keys().filter(|name| !done.contains_key(*name)) {
+    let repeated = run_on_hosts(site, broker, &authorized, script)?;
+    if is_exclusive {
+        unrevoked::remove(site, |name| {
+            done.contains_key(name) || repeated.contains_key(name)
+        })?;
+    }
+    for name in authorized
+        .keys()
+        .filter(|name| !repeated.contains_key(*name))
+    {
         site.environment.notice(&format!(
             "warning: {name} has the broker's key now, but the broker still cannot log in: check `firewall.ssh_from` and `pool.ssh`"
         ));

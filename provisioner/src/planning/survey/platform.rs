@@ -9,7 +9,7 @@ pub(crate) mod secrets;
 mod simulation;
 pub(crate) mod state;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 use std::fs;

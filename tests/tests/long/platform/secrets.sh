@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2034 # functions.sh reads the variables
+# shellcheck shell=sh disable=SC2034,SC2154 # functions.sh reads and sets the variables
 
 POOL='host-1 spare'
 describe edge-1 edge-2 edge-3
@@ -32,6 +32,7 @@ expect 1 'permission denied' ssh edge-1 /opt/gatehouse/bin/etcdctl --endpoints h
     --cert /etc/gatehouse/pki/store.crt --key /etc/gatehouse/pki/store.key get /gatehouse-broker/stamp
 
 playground kill edge-3
+playground kill spare
 start_traffic
 expect 1 'without HOST' provisioner platform rotate --all --yes
 # The rotation is killed when only one of the two etcd members has loaded the new CA.
@@ -46,7 +47,8 @@ no_request_failed
 ssh edge-1 cat /etc/kubernetes/pki/ca.crt >ca.crt
 expect 60 '' curl -sS --cacert old/etc/kubernetes/pki/ca.crt "https://$(address edge-1):8444/v1/health"
 expect 1 'token' old_token edge-1
-for host in host-1 spare; do expect 255 'Permission denied' old_ssh_key "$host"; done
+expect 255 'Permission denied' old_ssh_key host-1
+expect 1 'old SSH key may still be valid on spare.*apply --without edge-3' provisioner platform status
 expect 22 401 old_password edge-2
 expect 1 '' old_etcd_certificate
 eventually sh -c 'kubectl get nodes 2>&1 | grep -q "logged in"'
@@ -55,15 +57,19 @@ bind_to shop second
 
 # The host that was down accepts no old secret, before and after it is included again.
 playground on edge-3
-eventually page_from edge-3
+playground on spare
+eventually curl -sk --output /dev/null --resolve "broker.$zone:443:$(address edge-3)" "https://broker.$zone/"
 expect 22 'error: 50[234]' old_password edge-3
 expect 1 'left out' provisioner platform status
-dns edge-1 edge-2 edge-3
 start_traffic
 apply
+dns edge-1 edge-2 edge-3
+eventually page_from edge-3
+expect 255 'Permission denied' old_ssh_key spare
 expect 22 401 old_password edge-3
 expect 1 'token' old_token edge-3
 eventually is_healthy
+if grep 'old SSH key' output; then false; fi
 
 # A cluster's service account key.
 expect 1 'first' provisioner fleet run shop certs rotate-service-account-key --finish --yes

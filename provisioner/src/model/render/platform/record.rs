@@ -140,7 +140,11 @@ impl Rotation {
             .filter(|(is_pending, _)| *is_pending)
             .map(|(_, what)| what.to_owned());
         let bindings = self.accounts_to_unbind.iter().map(|account| {
-            format!("the kubeconfigs of the service bindings of {account} are still valid")
+            let hint = match self.has_tried_unbinding {
+                true => " (`provisioner fleet status` lists the clusters that need repair)",
+                false => "",
+            };
+            format!("the kubeconfigs of the service bindings of {account} are still valid{hint}")
         });
         replacements.chain(bindings).collect()
     }

@@ -151,6 +151,13 @@ pub(crate) fn undone<'a>(
     unseen.find(|it| it.before[difference.path].as_deref() == difference.new)
 }
 
+/// Whether a field may decide who logs in to a broker, or with which role.
+pub(crate) fn concerns_access(path: &str) -> bool {
+    ["accounts", "broker.", "files[broker/"]
+        .iter()
+        .any(|section| path.starts_with(section))
+}
+
 /// Notes that a file is applied.
 pub(crate) fn record(record: &mut Record, fields: Fields, author: &str, time: &str) {
     let before = differences(record, &fields).into_iter();

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::rotation::RotationRequest;
 use crate::model::plan::View;
-use crate::model::render::platform::Record;
-use crate::phases::etcd::recovery;
-use crate::phases::platform::RUN_MARKER;
+use crate::model::render::platform::{Edit, Fields, Record};
+use crate::phases::etcd::{is_asleep, recovery};
+use crate::phases::platform::{RUN_MARKER, stored_secrets_serials};
 
 /// The content of [`RUN_MARKER`]: what the next run needs if this one is interrupted.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RunMarker {
     pub abandon: BTreeSet<String>,
@@ -21,6 +21,24 @@ pub(crate) struct RunMarker {
     pub request: RotationRequest,
     /// The serial from which on the record has that request.
     pub record_serial: u64,
+    /// The fields and edits that the record gets at the end of the run.
+    pub file: Option<(Fields, Vec<Edit>)>,
+}
+
+/// The markers of the reachable hosts. That of a host which was left out may be from a run that has been finished since.
+fn markers<'a>(view: &'a View<'_>, record: &'a Record) -> impl Iterator<Item = RunMarker> {
+    let present = view
+        .masters()
+        .filter(|seen| !record.absent.contains(&seen.host.name));
+    let texts = present.filter_map(|seen| seen.facts.answer(RUN_MARKER));
+    texts.flat_map(serde_json::from_str::<RunMarker>)
+}
+
+/// The fields and edits of a run that has started and not finished.
+pub(crate) fn started_file(view: &View<'_>, record: &Record) -> Option<(Fields, Vec<Edit>)> {
+    markers(view, record)
+        .max_by_key(|marker| marker.record_serial)?
+        .file
 }
 
 /// Adds the request of a run that was interrupted before any reachable host had it in its record.
@@ -37,11 +55,12 @@ pub(crate) fn add_unrecorded_request(
         request.secrets.extend(marker.request.secrets);
         request.new_passwords.extend(marker.request.new_passwords);
         request.revokes_bindings |= marker.request.revokes_bindings;
+        request.changes_access |= marker.request.changes_access;
     }
 }
 
 /// A situation that a command resolves.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PendingWork {
     pub situation: Situation,
     pub options: RunMarker,
@@ -71,7 +90,15 @@ pub(crate) fn pending_work(view: &View<'_>, record: &Record) -> Option<PendingWo
         .masters()
         .filter_map(|seen| seen.facts.answer(RUN_MARKER));
     let marker = markers.next();
-    let remaining = record.rotation.remaining_work();
+    let mut remaining = record.rotation.remaining_work();
+    let is_serial_pending = record.has_shared_broker
+        && !is_asleep(view)
+        && stored_secrets_serials(view)
+            .iter()
+            .any(|stored| *stored < record.secrets_serial);
+    if is_serial_pending {
+        remaining.insert(0, "some hosts may accept old passwords".to_owned());
+    }
     let situation = match recovery::survivor_without(view, &unreachable) {
         Some(survivor) => Situation::LostQuorum {
             survivor: survivor.host.name.clone(),
@@ -94,16 +121,45 @@ pub(crate) fn pending_work(view: &View<'_>, record: &Record) -> Option<PendingWo
     })
 }
 
+fn flags<'a>(flag: &str, values: impl IntoIterator<Item = &'a String>) -> String {
+    String::from_iter(values.into_iter().map(|value| format!(" --{flag} {value}")))
+}
+
+impl RunMarker {
+    fn flags(&self) -> String {
+        flags("abandon", &self.abandon) + &flags("skip", &self.skip)
+    }
+
+    /// The advice to apply with this run's options, and without these hosts.
+    pub(crate) fn advise_apply<'a>(
+        &self,
+        unreachable: impl IntoIterator<Item = &'a String>,
+    ) -> String {
+        format!(
+            "run `provisioner platform apply{}{}`",
+            self.flags(),
+            flags("without", unreachable)
+        )
+    }
+}
+
+impl PendingWork {
+    /// What takes the place of the advice to run a plain `apply`, which would be refused or would forget this work's options.
+    pub(crate) fn remedy(&self) -> String {
+        match self.situation {
+            Situation::LostQuorum { .. } => "recover etcd's quorum first".to_owned(),
+            Situation::Restore => "finish the restore first".to_owned(),
+            Situation::Rotation(_) | Situation::Apply => {
+                self.options.advise_apply(&self.unreachable)
+            }
+        }
+    }
+}
+
 impl fmt::Display for PendingWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn flags<'a>(flag: &str, values: impl IntoIterator<Item = &'a String>) -> String {
-            String::from_iter(values.into_iter().map(|value| format!(" --{flag} {value}")))
-        }
-        let options = flags("abandon", &self.options.abandon) + &flags("skip", &self.options.skip);
-        let apply = format!(
-            "run `provisioner platform apply{options}{}`",
-            flags("without", &self.unreachable)
-        );
+        let options = self.options.flags();
+        let apply = self.options.advise_apply(&self.unreachable);
         match &self.situation {
             Situation::LostQuorum { survivor } if self.unreachable.is_empty() => write!(
                 f,

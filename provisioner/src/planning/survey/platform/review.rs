@@ -68,7 +68,7 @@ pub(crate) struct Review<'a> {
 }
 
 impl Review<'_> {
-    /// An added or removed list entry is one change.
+    /// An added or removed list entry is one change. An added one shows its fields.
     pub(crate) fn changes(&self) -> Vec<FieldChange> {
         let mut changes = BTreeMap::new();
         for Difference { path, old, new } in edits::differences(self.record, self.fields) {
@@ -78,7 +78,7 @@ impl Review<'_> {
                 Some(entry) => (
                     entry,
                     self.is_removed(entry).then(String::new),
-                    self.is_added(entry).then(String::new),
+                    self.is_added(entry).then(|| shown(&self.fields_of(entry))),
                 ),
                 None => (path, old.map(shown), new.map(shown)),
             };
@@ -262,6 +262,16 @@ impl Review<'_> {
             groups.entry(key(cluster)).or_default().push(cluster);
         }
         groups
+    }
+
+    /// `address: 10.0.0.1, size: small` for `pool.hosts[a]`.
+    fn fields_of(&self, entry: &str) -> String {
+        let prefix = format!("{entry}.");
+        let following = self.fields.range(prefix.clone()..);
+        let fields =
+            following.map_while(|(path, value)| Some((path.strip_prefix(&prefix)?, value)));
+        let shown = fields.filter(|(name, _)| *name != "name");
+        Vec::from_iter(shown.map(|(name, value)| format!("{name}: {value}"))).join(", ")
     }
 
     fn is_added(&self, entry: &str) -> bool {

@@ -23,6 +23,8 @@ pub(crate) struct RotationRequest {
     pub new_passwords: Vec<String>,
     /// Whether the accounts that get a new password lose their service bindings.
     pub revokes_bindings: bool,
+    /// Whether a host is left out of a change of who may log in. It must then be disabled as if it had missed new secrets.
+    pub changes_access: bool,
 }
 
 /// Every secret that Gatehouse can replace on this platform. A provider's hosts have an SSH key that only the operator installs.
@@ -109,7 +111,7 @@ fn secrets_serial(
         0 => stored_secrets_serials(view).into_iter().max().unwrap_or(0),
         serial => serial,
     };
-    if request.secrets.is_empty() && request.new_passwords.is_empty() {
+    if request.secrets.is_empty() && request.new_passwords.is_empty() && !request.changes_access {
         return current;
     }
     view.known.now.unsigned_abs().max(current + 1)

@@ -40,7 +40,7 @@ fn rotating(secrets: impl IntoIterator<Item = Secret>) -> Command {
     let request = RotationRequest {
         revokes_bindings: secrets.contains(&Secret::Passwords),
         secrets,
-        new_passwords: Vec::new(),
+        ..RotationRequest::default()
     };
     Command {
         request,
@@ -120,6 +120,17 @@ fn a_rotation_without_a_host_is_finished_before_or_after_that_returns() {
     world.switch_off("e3");
     assert_resumes(&world, &before, &rotating_all(), |_| {});
     assert_resumes(&world, &before, &rotating_all(), World::switch_on_all);
+}
+
+#[test]
+fn a_host_that_misses_a_change_of_access_is_disabled() {
+    let mut world = installed(&[1, 2, 3]);
+    world.switch_off("e3");
+    let mut command = Command::default();
+    command.request.changes_access = true;
+    world.run(&command, &mut |_| {});
+    let own = world.hosts["e3"].record().unwrap().secrets_serial;
+    assert!(world.stored_serials().iter().all(|stored| *stored > own));
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn released(hosts: &[u8]) -> Arc<Source> {
     source
 }
 
-pub(super) fn source_of(text: &str) -> Arc<Source> {
+pub(crate) fn source_of(text: &str) -> Arc<Source> {
     let spec = PlatformSpec::parse(text, Path::new("platform.yaml")).unwrap();
     Arc::new(Source {
         spec,

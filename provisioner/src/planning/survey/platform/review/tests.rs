@@ -136,7 +136,7 @@ fn each_change_is_shown_with_whom_it_concerns() {
             "- accounts[idle]",
             r#"~ catalog.cluster.firewall.ssh_from: ["10.0.0.0/8"] -> ["10.0.0.0/16"] (is rolled out to the cluster k1 of globex)"#,
             "- catalog.plans[single] (applies to new orders, and not to the cluster k1 of globex)",
-            "+ catalog.plans[small]",
+            "+ catalog.plans[small]: description: One, topology: single",
         ]
     );
     assert!(review(&installed(), FILE, |it| it.changes().is_empty()

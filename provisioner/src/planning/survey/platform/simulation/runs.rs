@@ -214,7 +214,8 @@ impl World {
                 backup: interrupted.backup.clone().filter(|_| is_restore),
             };
             self.run(&command, &mut |_| {});
-            assert_eq!(self.advice(), None, "the advice does not help");
+            let advice = self.advice().map(|work| work.to_string());
+            assert_eq!(advice, None, "the advice does not help");
         }
         self.switch_on_all();
         let record = self.newest_record().unwrap();
@@ -233,7 +234,7 @@ impl World {
         }
     }
 
-    fn stored_serials(&self) -> [u64; 2] {
+    pub(super) fn stored_serials(&self) -> [u64; 2] {
         ["/gatehouse/", "/gatehouse-broker/"].map(|prefix| {
             let value = self.store.get(&format!(
                 "{prefix}{}",
