@@ -45,6 +45,8 @@ pub(crate) fn provision_back_up_and_restore(cluster: &mut SharedCluster) {
     checks.run(|| the_masters_back_up_volumes(cluster));
     checks.run(|| a_bucket_holds_backups_up_to_the_quota(cluster));
     checks.run(|| a_move_needs_room_and_a_restore_keeps_newer_data(cluster));
+    // The restored backup has w1's node, which looks ready for a minute. A claim that is placed there would never get a volume.
+    cluster.kubectl("delete node w1 --ignore-not-found");
     cluster.kubectl("delete statefulsets,pvc --all");
 }
 
