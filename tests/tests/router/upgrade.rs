@@ -208,13 +208,11 @@ fn nothing_goes_up_before_the_endpoint_has_agreed() {
         client.finish().unwrap();
         let _ = client.rest().unwrap();
         // Now they are a request like any other, or they are gone with the connection.
-        let requests = 1 + backend.count("/premature");
-        let heads = backend
-            .text()
-            .to_ascii_lowercase()
-            .matches("\r\nx-forwarded-for:")
-            .count();
-        assert_eq!(heads, requests, "{}", backend.text());
+        // The request may still be on its way, so both counts come from one reading.
+        let received = backend.text().to_ascii_lowercase();
+        let requests = 1 + received.matches("/premature").count();
+        let heads = received.matches("\r\nx-forwarded-for:").count();
+        assert_eq!(heads, requests, "{received}");
     }
 }
 
