@@ -7,7 +7,6 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 
-use super::audit_log::is_credential;
 use super::request::Call;
 use crate::model::record::Phase;
 use crate::model::rejection::Rejection;
@@ -21,7 +20,7 @@ pub(super) async fn audited(
     next: Next,
 ) -> Result<Response, Rejection> {
     let is_change = !request.method().is_safe();
-    if is_change || is_credential(request.uri().path()) {
+    if is_change || !call.binding_id.is_empty() {
         auditor.confirm(&broker.store).await.map_err(unavailable)?;
     }
     let response = next.run(request).await;
