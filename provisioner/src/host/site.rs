@@ -311,6 +311,11 @@ impl<'a> Site<'a> {
         self.spec.masters.iter().map(|host| host.name.as_str())
     }
 
+    /// The masters that this run has a connection to.
+    pub(crate) fn connected_masters(&self) -> impl Iterator<Item = &str> {
+        self.masters().filter(|name| self.host(name).is_ok())
+    }
+
     /// Asks a host's agent, and shows what it waits for.
     ///
     /// # Errors

@@ -164,7 +164,7 @@ impl Planner<'_> {
         self.departures();
         self.revoke_ssh_keys();
         if let Some(applied) = self.part.run.applied.clone() {
-            self.record(Phase::Cleanup, |it| (it.fields, it.edits) = applied);
+            self.record(Phase::Cleanup, |it| it.set_applied_file(applied));
         }
         if ca_stage.is_some() {
             self.record(Phase::Cleanup, |it| {

@@ -12,7 +12,7 @@ use super::FieldChange;
 use super::action::PlatformBackup;
 use crate::model::catalog::VolumeBackup;
 use crate::model::problem::Problem;
-use crate::model::render::platform::{Edit, Fields, Platform};
+use crate::model::render::platform::{AppliedFile, Platform};
 use crate::model::state::mutual_tls::Decision;
 use crate::model::state::registry::Held;
 
@@ -71,7 +71,7 @@ pub(crate) struct PlatformRun {
     /// When the backup was taken, in seconds since 1970.
     pub backup_time: u64,
     /// Leased hosts of the pool that are up, and reject the broker.
-    pub locked_out: Vec<String>,
+    pub locked_out: BTreeSet<String>,
     /// Clean hosts of the pool that were enrolled, but reject the broker.
     pub reinstalled: Vec<String>,
     /// The host whose broker runs the tasks.
@@ -83,7 +83,7 @@ pub(crate) struct PlatformRun {
     /// The errors and warnings about those changes.
     pub problems: Vec<Problem>,
     /// The record's `fields` and `edits` once the file is applied.
-    pub applied: Option<(Fields, Vec<Edit>)>,
+    pub applied: Option<AppliedFile>,
 }
 
 impl ViewPart {

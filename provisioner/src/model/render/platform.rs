@@ -17,7 +17,9 @@ use config::platform::{FILES, PlatformSpec};
 use config::ports::{self, ETCD_CLIENT};
 use serde_json::{Value, json};
 
-pub(crate) use self::record::{CaStage, Edit, Fields, Record, Rotation, SshKey, Store};
+pub(crate) use self::record::{
+    AppliedFile, CaStage, Edit, Fields, Record, Rotation, SshKey, Store,
+};
 pub(crate) use self::router::{REGISTRY_ETCD_USER, etcd_config};
 use super::{
     Context, at, authority, client, empty, etcd, item, live, nodeguard, server, shared, text,

@@ -67,11 +67,7 @@ pub(crate) fn author(holder: &str) -> &str {
 
 /// Logs a command on every connected master, so that the entry outlasts any one of them.
 pub(crate) fn record(site: &Site<'_>, action: &str) {
-    let hosts = Vec::from_iter(
-        site.masters()
-            .filter(|it| site.host(it).is_ok())
-            .map(str::to_owned),
-    );
+    let hosts = Vec::from_iter(site.connected_masters().map(str::to_owned));
     let query = agent::facts::Query {
         setup: Some(crate::planning::preflight::setup_query(&[])),
         ..agent::facts::Query::default()

@@ -13,7 +13,7 @@ use crate::model::catalog::parse_time;
 use crate::model::plan::action::{PlatformBackup, PlatformChange};
 use crate::model::plan::{Action, FieldChange, Plan, PlatformPart, PlatformRun, View};
 use crate::model::problem::{Code, Problem};
-use crate::model::render::platform::{Edit, Fields, Record, Source};
+use crate::model::render::platform::{AppliedFile, Record, Source};
 use crate::operations::backup::KeyPair;
 use crate::phases::etcd::recovery;
 use crate::phases::platform::{report, unrevoked};
@@ -131,8 +131,6 @@ impl Options {
             reviewed
                 .locked_out
                 .extend(unrevoked::listed(view, &source.spec));
-            reviewed.locked_out.sort();
-            reviewed.locked_out.dedup();
         }
         let fleet = broker
             .filter(|_| record.has_shared_broker)
@@ -246,7 +244,7 @@ impl Options {
         &self,
         source: &Source,
         record: &Record,
-        started: Option<(Fields, Vec<Edit>)>,
+        started: Option<AppliedFile>,
         usage: Option<&Usage>,
         holder: &str,
     ) -> PlatformRun {
@@ -260,7 +258,7 @@ impl Options {
         };
         let mut latest = record.clone();
         if let Some(started) = started {
-            (latest.fields, latest.edits) = started;
+            latest.set_applied_file(started);
         }
         let since_latest = Review {
             record: &latest,
@@ -318,7 +316,10 @@ impl Options {
         PlatformRun {
             changes,
             problems,
-            applied: Some((applied.fields, applied.edits)),
+            applied: Some(AppliedFile {
+                fields: applied.fields,
+                edits: applied.edits,
+            }),
             ..PlatformRun::default()
         }
     }

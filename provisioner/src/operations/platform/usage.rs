@@ -80,7 +80,7 @@ pub(super) fn locked_out(
     broker: &str,
     source: &Source,
     usage: &Usage,
-) -> Vec<String> {
+) -> BTreeSet<String> {
     let leased = usage
         .hosts
         .iter()

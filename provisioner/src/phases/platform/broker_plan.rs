@@ -88,7 +88,7 @@ impl<'a> Planner<'a> {
 
     /// Leased hosts that were down during a rotation or a restore still have an earlier key of the broker, or a later one.
     pub(super) fn locked_out_hosts(&mut self) {
-        let names = self.part.run.locked_out.clone();
+        let names = Vec::from_iter(self.part.run.locked_out.iter().cloned());
         if !names.is_empty() {
             let what = format!("give the broker access to {} again", names.join(", "));
             self.regain_hosts(Phase::Cleanup, &what, true, |host| {

@@ -29,13 +29,14 @@ pub(crate) fn listed(view: &View<'_>, spec: &PlatformSpec) -> Vec<String> {
 
 /// Replaces the list on every connected master.
 pub(super) fn replace(site: &Site<'_>, names: &[&str]) -> Result<()> {
-    connected_masters(site).try_for_each(|master| write(site, master, names))
+    site.connected_masters()
+        .try_for_each(|master| write(site, master, names))
 }
 
 /// Takes the hosts that have only the current key off the list.
 pub(super) fn remove(site: &Site<'_>, is_revoked: impl Fn(&str) -> bool) -> Result<()> {
-    for master in connected_masters(site) {
-        // A list that is missing or unreadable stays as it is.
+    for master in site.connected_masters() {
+        // A list that is missing or unreadable stays as it is, so `status` keeps warning and the next `apply` tries again.
         let Ok(list) = site.ask(master, Call::File(PATH.to_owned()), 30) else {
             continue;
         };
@@ -46,10 +47,6 @@ pub(super) fn remove(site: &Site<'_>, is_revoked: impl Fn(&str) -> bool) -> Resu
         )?;
     }
     Ok(())
-}
-
-fn connected_masters<'a>(site: &'a Site<'_>) -> impl Iterator<Item = &'a str> {
-    site.masters().filter(|name| site.host(name).is_ok())
 }
 
 fn write(site: &Site<'_>, master: &str, names: &[&str]) -> Result<()> {

@@ -160,6 +160,13 @@ pub(crate) struct SshKey {
 /// The values in `platform.yaml`, by path: `catalog.plans[small].sizes`.
 pub(crate) type Fields = BTreeMap<String, String>;
 
+/// What the [`Record`] keeps of a `platform.yaml` that has been applied.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AppliedFile {
+    pub fields: Fields,
+    pub edits: Vec<Edit>,
+}
+
 /// One `apply` of a changed file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Edit {
@@ -183,6 +190,11 @@ pub(crate) enum Store {
 }
 
 impl Record {
+    pub(crate) fn set_applied_file(&mut self, file: AppliedFile) {
+        self.fields = file.fields;
+        self.edits = file.edits;
+    }
+
     pub(crate) const PATH: &str = "/var/lib/gatehouse/platform.json";
 
     /// One that leads to every file whose existence depends on the record.

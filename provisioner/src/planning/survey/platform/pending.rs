@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rotation::RotationRequest;
 use crate::model::plan::View;
-use crate::model::render::platform::{Edit, Fields, Record};
+use crate::model::render::platform::{AppliedFile, Record};
 use crate::phases::etcd::{is_asleep, recovery};
 use crate::phases::platform::{RUN_MARKER, stored_secrets_serials};
 
@@ -22,21 +22,26 @@ pub(crate) struct RunMarker {
     /// The serial from which on the record has that request.
     pub record_serial: u64,
     /// The fields and edits that the record gets at the end of the run.
-    pub file: Option<(Fields, Vec<Edit>)>,
+    pub file: Option<AppliedFile>,
 }
 
-/// The markers of the reachable hosts. That of a host which was left out may be from a run that has been finished since.
-fn markers<'a>(view: &'a View<'_>, record: &'a Record) -> impl Iterator<Item = RunMarker> {
-    let present = view
-        .masters()
-        .filter(|seen| !record.absent.contains(&seen.host.name));
-    let texts = present.filter_map(|seen| seen.facts.answer(RUN_MARKER));
-    texts.flat_map(serde_json::from_str::<RunMarker>)
+/// The name and the marker of each reachable host that has one. An unreadable marker still shows that a run has started.
+fn markers<'a>(view: &'a View<'_>) -> impl Iterator<Item = (&'a String, RunMarker)> {
+    view.masters().filter_map(|seen| {
+        let text = seen.facts.answer(RUN_MARKER)?;
+        Some((
+            &seen.host.name,
+            serde_json::from_str(text).unwrap_or_default(),
+        ))
+    })
 }
 
-/// The fields and edits of a run that has started and not finished.
-pub(crate) fn started_file(view: &View<'_>, record: &Record) -> Option<(Fields, Vec<Edit>)> {
-    markers(view, record)
+/// The file of a run that has started and not finished. A host that was left out may have the marker of a run that has
+/// been finished since, so it does not count.
+pub(crate) fn started_file(view: &View<'_>, record: &Record) -> Option<AppliedFile> {
+    markers(view)
+        .filter(|(host, _)| !record.absent.contains(*host))
+        .map(|(_, marker)| marker)
         .max_by_key(|marker| marker.record_serial)?
         .file
 }
@@ -47,11 +52,7 @@ pub(crate) fn add_unrecorded_request(
     record: &Record,
     request: &mut RotationRequest,
 ) {
-    let texts = view
-        .masters()
-        .filter_map(|seen| seen.facts.answer(RUN_MARKER));
-    let markers = texts.flat_map(serde_json::from_str::<RunMarker>);
-    for marker in markers.filter(|marker| record.serial < marker.record_serial) {
+    for (_, marker) in markers(view).filter(|(_, marker)| record.serial < marker.record_serial) {
         request.secrets.extend(marker.request.secrets);
         request.new_passwords.extend(marker.request.new_passwords);
         request.revokes_bindings |= marker.request.revokes_bindings;
@@ -86,10 +87,7 @@ pub(crate) fn pending_work(view: &View<'_>, record: &Record) -> Option<PendingWo
     let is_reached = |name: &String| view.hosts.iter().any(|seen| seen.host.name == *name);
     let hosts = view.spec.hosts().map(|(_, host)| host.name.clone());
     let unreachable = Vec::from_iter(hosts.filter(|name| !is_reached(name)));
-    let mut markers = view
-        .masters()
-        .filter_map(|seen| seen.facts.answer(RUN_MARKER));
-    let marker = markers.next();
+    let marker = markers(view).next().map(|(_, marker)| marker);
     let mut remaining = record.rotation.remaining_work();
     let is_serial_pending = record.has_shared_broker
         && !is_asleep(view)
@@ -105,11 +103,9 @@ pub(crate) fn pending_work(view: &View<'_>, record: &Record) -> Option<PendingWo
         },
         None if record.is_restoring => Situation::Restore,
         None if !remaining.is_empty() => Situation::Rotation(remaining),
-        None => marker.map(|_| Situation::Apply)?,
+        None => marker.as_ref().map(|_| Situation::Apply)?,
     };
-    let mut options: RunMarker = marker
-        .and_then(|text| serde_json::from_str(text).ok())
-        .unwrap_or_default();
+    let mut options = marker.unwrap_or_default();
     // A host that has been removed meanwhile needs no flag. An address is one that a restore must ignore.
     options.abandon.retain(|name| {
         name.parse::<std::net::IpAddr>().is_ok() || view.leaving.iter().any(|it| it.name == *name)
