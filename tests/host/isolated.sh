@@ -28,7 +28,8 @@ own_tmp() {
         mkdir "/dev/shm/kept/$top"
         mount --bind "/tmp/$top" "/dev/shm/kept/$top"
     done
-    mount -t tmpfs -o mode=1777 tmpfs /tmp
+    # The hosts' disks are here. With the default of half the memory, the last host of a large scenario fails its check for free space.
+    mount -t tmpfs -o mode=1777,size=80% tmpfs /tmp
     for kept in /dev/shm/kept/*; do
         [ -d "$kept" ] || continue
         mkdir "/tmp/${kept##*/}"
