@@ -5,6 +5,7 @@
 
 mod abandoned;
 mod adapters;
+mod admission;
 mod alt_svc;
 mod attempts;
 mod batch;

@@ -8,6 +8,6 @@ mod shards;
 pub mod snapshot;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use table::{DuplicateOwner, Origin, RouteTable, RouteTarget};

@@ -17,11 +17,12 @@ mod upload;
 
 pub(crate) use admission::{Admitted, Gate};
 pub(crate) use blame::HostId;
+pub(crate) use connect::{Wanted, connect};
 pub use endpoint::{Endpoint, Named, Retired, Upstream};
 pub(crate) use pool::{
     Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, PrivateSlot, Reuse, Tried,
     Verdict, authenticates_connection,
 };
-pub(crate) use presence::{is_gone, patience};
+pub(crate) use presence::{SESSION_SILENCE, is_gone, patience};
 pub(crate) use stream::Stream;
 pub(crate) use upload::Upload;

@@ -108,7 +108,11 @@ impl<'a, C: Downstream> Exchange<'a, C> {
             socket.discard_on_close();
         }
         // Either side may end a tunnel in any way.
-        if !self.is_tunnel() || matches!(failure, Failure::Reclaimed) {
+        let is_cut = matches!(
+            failure,
+            Failure::Reclaimed | Failure::UpstreamLost | Failure::Revoked(_)
+        );
+        if !self.is_tunnel() || is_cut {
             self.log.failed(&failure);
         }
         Err(Failed::Abort(failure))
@@ -283,6 +287,11 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         if !self.is_tunnel() && self.client.poll_gone(cx).is_ready() {
             return Poll::Ready(Err(Failure::ClientGone));
         }
+        if let Some(admission) = self.request.admission
+            && let Poll::Ready(revoked) = admission.poll_revoked(self.request.worker, cx)
+        {
+            return Poll::Ready(Err(revoked));
+        }
         self.poll_deadline(Some(endpoint), cx).map(Err)
     }
 
@@ -313,6 +322,9 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         let before = self.body.bytes;
         let source = |room, cx: &mut Context<'_>| self.body.poll_piece(self.client, room, cx);
         let has_moved = self.upload.poll(source, endpoint, cx);
+        if self.body.bytes > before && self.status.is_some() {
+            self.transfer.expect_acknowledgement();
+        }
         self.count(self.body.bytes - before, 0, has_moved)
     }
 

@@ -42,6 +42,10 @@ pub(crate) enum Failure {
     Reclaimed,
     /// The router reset the client's connection to make room.
     Evicted,
+    /// Neither side of a relay has sent anything for too long.
+    Idle,
+    /// The route was deleted, or no longer admits the client. The text is the reason for the access log.
+    Revoked(&'static str),
 }
 
 impl Failure {
@@ -72,6 +76,8 @@ impl Failure {
                 | Self::ClientStalled
                 | Self::Reclaimed
                 | Self::Evicted
+                | Self::Idle
+                | Self::Revoked(_)
         )
     }
 
@@ -90,6 +96,8 @@ impl Failure {
             Self::UpstreamStalled => Answer::new(504, "upstream-stalled"),
             Self::Reclaimed => Limit::BufferShare.into(),
             Self::Evicted => Answer::new(503, "connection-evicted"),
+            Self::Idle => Answer::new(408, "idle-timeout"),
+            Self::Revoked(reason) => Answer::new(403, reason),
         }
     }
 }

@@ -12,6 +12,7 @@ use http::request::Parts;
 use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
 
 use super::adapters::{Http1Client, Http1Endpoint, Http2Endpoint, http2_endpoint};
+use super::admission::Admission;
 use super::client::Client;
 use super::decide::decide;
 use super::edits::Message;
@@ -52,6 +53,7 @@ struct Connection<C> {
 /// A request that may be forwarded.
 struct Plan {
     settings: RequestSettings,
+    admission: Option<Box<Admission>>,
     admitted: Admitted,
     facts: Facts,
     version: Version,
@@ -244,9 +246,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             let target = decide(&snapshot, &self.client.certificate, request.host.name)?;
             let gate = log.routed(target, request.host.name, &self.client.socket, &self.worker);
             let admitted = policy::admit(&gate, settings, target, address, request.framing)?;
-            Ok((address, admitted))
+            Ok((address, target, admitted))
         });
-        let (address, (admitted, settings)) = match admitted {
+        let (address, target, (admitted, settings)) = match admitted {
             Ok(admitted) => admitted,
             Err(answer) => {
                 // A body that nobody reads would be taken for the next request.
@@ -302,6 +304,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             admitted,
             settings,
             http2,
+            admission: upgrade.map(|_| Box::new(Admission::new(target, address, &self.worker))),
         };
         self.head_only = plan.facts.kind == RequestKind::Head;
         let length = request.len;
@@ -320,6 +323,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             settings: &plan.settings,
             timer: &self.timer,
             facts: plan.facts,
+            admission: plan.admission.as_deref(),
         };
         let input = std::mem::take(&mut self.input);
         let mut client =

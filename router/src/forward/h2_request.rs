@@ -86,6 +86,12 @@ pub(crate) fn write_head(
     out.extend_from_slice(path.as_bytes());
     out.extend_from_slice(b" HTTP/1.1\r\n");
     rewrite::request_fields(fields(&parts.headers), forwarding, out);
+    // Only HTTP/1.1 needs a length for an empty body, and strict servers respond 411 without it (RFC 9110, section 8.6).
+    let expects_body = matches!(parts.method, Method::POST | Method::PUT | Method::PATCH);
+    let framing = match framing {
+        Framing::None if expects_body => Framing::Length(0),
+        other => other,
+    };
     rewrite::request_framing(framing, out);
     out.extend_from_slice(b"\r\n");
 }

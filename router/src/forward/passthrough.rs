@@ -2,17 +2,24 @@
 //!
 //! For limits, endpoint selection, metrics and the access log, one connection counts as one request.
 
+mod cancel;
+mod delivery;
+mod opening;
+pub(crate) mod postgres_clients;
 mod relay;
 
-use std::io;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use config::router::Timeouts;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+pub(crate) use self::cancel::CancelRequest;
+use self::opening::Opened;
 use self::relay::relay;
+use super::admission::Admission;
 use super::attempts::Attempts;
 use super::failure::Failure;
 use super::log::Transaction;
@@ -22,8 +29,7 @@ use super::transfer::Transfer;
 use super::verdict::verdict;
 use crate::observe::metrics::ClientProtocol;
 use crate::route::RouteTarget;
-use crate::timers::Timer;
-use crate::upstream::{Admitted, Reuse, Stream};
+use crate::upstream::{Admitted, Lease, Reuse, Upstream, Verdict};
 use crate::wire::http1::head::Framing;
 use crate::wire::postgres;
 use crate::wire::proxy_protocol::{self, ProxiedAddresses};
@@ -78,147 +84,236 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
                 .timeouts(&worker.settings().timeouts.for_tcp()),
         )),
     };
-    drop(target);
     let result = match admitted {
         Ok((admitted, settings)) => {
-            let timeouts = timeouts.as_deref().unwrap_or(settings.timeouts());
-            forward(
-                &mut client,
-                &admitted,
-                (&worker, &settings, timeouts),
-                &mut log,
-            )
-            .await
+            let admission = Admission::new(&target, client.peer.ip(), &worker);
+            let session = Session {
+                worker: &worker,
+                target: &target,
+                admitted: &admitted,
+                settings: &settings,
+                timeouts: timeouts.as_deref().unwrap_or(settings.timeouts()),
+            };
+            tokio::select! {
+                biased;
+                result = session.forward(&mut client, &mut log) => result,
+                revoked = poll_fn(|cx| admission.poll_revoked(&worker, cx)) => {
+                    log.failed(&revoked);
+                    client.tcp.discard_on_close();
+                    Ok(())
+                }
+            }
         }
         Err(answer) => Err(answer),
     };
     if let Err(answer) = result {
-        let alert = match answer.status {
-            403 => ACCESS_DENIED,
-            _ => INTERNAL_ERROR,
-        };
-        let sent = match client.start {
-            Start::Port => 0,
-            // Nothing was sent before, so the socket has room.
-            _ => client.tcp.tcp().try_write(&alert).unwrap_or(0),
-        };
+        let sent = client.refuse(answer);
         log.answered(&worker, answer, sent);
     }
     client.tcp.count_sent(log.response_bytes);
     log.end(&worker);
 }
 
-async fn forward(
-    client: &mut Passing,
-    admitted: &Admitted,
-    (worker, settings, timeouts): (&Worker, &RequestSettings, &Timeouts),
-    log: &mut Transaction,
-) -> Result<(), Answer> {
-    let upstream = admitted.upstream();
-    let hello = std::mem::take(&mut client.hello);
-    let hello_bytes = hello.len() as u64;
-    let (mut opening, hello) = match client.start {
-        Start::Postgres { requests_tls: true } => (postgres::SSL_REQUEST.to_vec(), Some(hello)),
-        _ => (hello, None),
-    };
-    if upstream.protocol.sends_proxy_header() {
-        let local = client.local.or_else(|| client.tcp.tcp().local_addr().ok());
-        let addresses = ProxiedAddresses {
-            source: client.peer,
-            destination: local.ok_or(Failure::ClientGone.answer())?,
+impl Passing {
+    /// Tells a client that has received nothing yet that it is not relayed. Returns the bytes sent.
+    fn refuse(&self, answer: Answer) -> usize {
+        match self.start {
+            Start::Port => {
+                self.tcp.discard_on_close();
+                return 0;
+            }
+            Start::Postgres { .. } => postgres_clients::note_refusal(self.peer.ip()),
+            Start::Tls => {}
+        }
+        let alert = match answer.status {
+            403 => ACCESS_DENIED,
+            _ => INTERNAL_ERROR,
         };
-        opening.splice(..0, proxy_protocol::write(Some(addresses)));
+        // Nothing was sent before, so the socket has room.
+        self.tcp.tcp().try_write(&alert).unwrap_or(0)
     }
-    let (timer, _serving) = (client.tcp.timer(), client.tcp.serving());
-    let mut transfer = Transfer::new(&timer, admitted.gate(), settings.timeouts.connect);
-    if admitted.gate().is_crowded(true, settings) {
-        Box::pin(admitted.gate().wait_for_room(true, settings)).await?;
-    }
-    transfer.start();
-    if let Some(delay) = settings.delay(admitted.gate()) {
-        delay.await;
-    }
-    let mut attempts = Attempts::default();
-    let (mut lease, reply) = loop {
-        // Boxed: an open connection does not need the room.
-        let mut lease =
-            Box::pin(attempts.lease(&worker.pools, admitted.gate(), settings, Reuse::Never))
-                .await?;
-        log.attempted(worker, lease.address(), false);
-        timer.set(settings.timeouts().handshake);
-        let awaits_reply = client.start != Start::Port;
-        let mut reply = open(&mut lease.stream, &opening, awaits_reply, &timer).await;
-        if let (Some(hello), Ok(response)) = (&hello, &reply) {
-            // Any client can name a route that is not a database, so this does not count against the endpoint.
-            if *response != [postgres::ACCEPTED] {
-                return Err(Answer::new(502, "upstream-not-postgres-tls"));
-            }
-            reply = open(&mut lease.stream, hello, true, &timer).await;
-        }
-        // The client's bytes may be why the endpoint closed, so that counts only in a series.
-        let status = reply.is_ok().then_some(RELAYED);
-        let verdict = verdict(status, reply.as_ref().err(), true, || log.age());
-        let pools = &worker.pools;
-        // For the same reason, a PostgreSQL client's failure says nothing about the endpoint.
-        if reply.is_ok() || hello.is_none() {
-            pools.report(upstream, &lease.active, log.host, verdict, settings);
-        }
-        match reply {
-            Ok(reply) => break (lease, reply),
-            // Until the endpoint has replied, the client cannot tell which one got its ClientHello.
-            Err(failure) if attempts.again(pools, settings, &lease.endpoint, &failure, true) => {
-                log.retried(worker);
-            }
-            Err(failure) => return Err(failure.answer()),
-        }
-    };
-    drop((opening, hello));
-    worker.metrics.passthrough_open.increment();
-    log.responded(RELAYED);
-    log.transferred(worker, hello_bytes, 0);
-    let count = |up, down, tcp: &_| {
-        log.transferred(worker, up, down);
-        let account = &admitted.gate().account;
-        lease.receive_buffer.received(down as usize, tcp, account);
-    };
-    let ended = relay(
-        &client.tcp,
-        &mut lease.stream,
-        reply,
-        &mut transfer,
-        timeouts,
-        count,
-    )
-    .await;
-    worker.metrics.passthrough_open.decrement();
-    if let Err(failure @ Failure::Reclaimed) = ended {
-        log.failed(&failure);
-    }
-    Ok(())
 }
 
-/// Sends the beginning of the connection, and returns the first bytes of the endpoint's reply if it `awaits_reply`.
-async fn open(
-    endpoint: &mut Stream,
-    opening: &[u8],
-    awaits_reply: bool,
-    timer: &Timer,
-) -> Result<Vec<u8>, Failure> {
-    let exchange = async {
-        endpoint.write_all(opening).await?;
-        endpoint.flush().await?;
-        if !awaits_reply {
-            return Ok(Vec::new());
-        }
-        let mut reply = Vec::with_capacity(relay::COPY_BYTES);
-        match endpoint.read_buf(&mut reply).await? {
-            0 => Err(io::ErrorKind::UnexpectedEof.into()),
-            _ => Ok(reply),
-        }
-    };
-    tokio::select! {
-        biased;
-        reply = exchange => reply.map_err(|error| Failure::of_upstream(&error)),
-        () = timer.expired() => Err(Failure::UpstreamStalled),
+/// An admitted connection.
+struct Session<'a> {
+    worker: &'a Worker,
+    target: &'a Arc<RouteTarget>,
+    admitted: &'a Admitted,
+    settings: &'a RequestSettings,
+    /// The idle timeouts of its kind of connection.
+    timeouts: &'a Timeouts,
+}
+
+/// Counts a relayed connection as open until dropped.
+struct CountedOpen<'a>(&'a Worker);
+
+impl Drop for CountedOpen<'_> {
+    fn drop(&mut self) {
+        self.0.metrics.passthrough_open.decrement();
     }
+}
+
+impl Session<'_> {
+    /// An error means that the client has received nothing.
+    async fn forward(&self, client: &mut Passing, log: &mut Transaction) -> Result<(), Answer> {
+        let Self {
+            worker, settings, ..
+        } = *self;
+        let gate = self.admitted.gate();
+        let timer = client.tcp.timer();
+        let _serving = client.tcp.serving();
+        let mut transfer = Transfer::new(&timer, gate, settings.timeouts.connect);
+        if gate.is_crowded(true, settings) {
+            Box::pin(gate.wait_for_room(true, settings)).await?;
+        }
+        transfer.start();
+        if let Some(delay) = settings.delay(gate) {
+            delay.await;
+        }
+        worker.metrics.passthrough_open.increment();
+        let _open = CountedOpen(worker);
+        // Boxed: an open connection does not need the room.
+        let (mut lease, reply) = Box::pin(transfer.while_starting(self.open(client, log))).await?;
+        let _listed = matches!(client.start, Start::Postgres { .. }).then(|| {
+            postgres_clients::Session::list(
+                client.peer.ip(),
+                &client.name,
+                self.target,
+                &lease.endpoint.endpoint,
+            )
+        });
+        log.responded(RELAYED);
+        log.transferred(worker, std::mem::take(&mut client.hello).len() as u64, 0);
+        if client.start == Start::Port {
+            transfer.expect_acknowledgement();
+        }
+        let count = |up, down, tcp: &_| {
+            log.transferred(worker, up, down);
+            lease
+                .receive_buffer
+                .received(down as usize, tcp, &gate.account);
+        };
+        let ended = relay(
+            &client.tcp,
+            &mut lease.stream,
+            reply,
+            &mut transfer,
+            self.timeouts,
+            count,
+        )
+        .await;
+        if let Err(failure) = ended {
+            log.failed(&failure);
+            if failure == Failure::UpstreamLost {
+                worker
+                    .pools
+                    .lost(&lease.endpoint, settings.timeouts.endpoint_rest);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds an endpoint that takes the connection. Returns it with what it has sent so far.
+    async fn open(
+        &self,
+        client: &mut Passing,
+        log: &mut Transaction,
+    ) -> Result<(Lease, Vec<u8>), Answer> {
+        let Self {
+            worker, settings, ..
+        } = *self;
+        let pools = &worker.pools;
+        let upstream = self.admitted.upstream();
+        let header = proxy_header(upstream, &client.tcp, client.peer, client.local)?;
+        let mut attempts = Attempts::default();
+        loop {
+            let mut lease = attempts
+                .lease(pools, self.admitted.gate(), settings, Reuse::Never)
+                .await?;
+            log.attempted(worker, lease.address(), false);
+            let opened = self.attempt(client, &mut lease, &header).await;
+            let verdict = match &opened {
+                Ok(Opened::Replied(_)) => Verdict::Served,
+                Ok(Opened::Silent) => Verdict::Unknown,
+                Ok(Opened::Closed) => {
+                    verdict(None, Some(&Failure::UpstreamGone), true, || log.age())
+                }
+                // Any client can name a route that is not a database, so this does not count against the endpoint.
+                Err(_) if client.start == (Start::Postgres { requests_tls: true }) => {
+                    Verdict::Unknown
+                }
+                // The client's bytes may be why the endpoint closed, so that counts only in a series.
+                Err(failure) => verdict(None, Some(failure), true, || Duration::ZERO),
+            };
+            pools.report(upstream, &lease.active, log.host, verdict, settings);
+            let mut may_retry =
+                |failure| attempts.again(pools, settings, &lease.endpoint, failure, true);
+            match opened {
+                Ok(Opened::Replied(reply)) => return Ok((lease, reply)),
+                Ok(Opened::Closed)
+                    if upstream.endpoints.len() > 1 && may_retry(&Failure::UpstreamGone) => {}
+                Ok(Opened::Closed | Opened::Silent) => return Ok((lease, Vec::new())),
+                Err(ref failure) if may_retry(failure) => {}
+                Err(failure) => {
+                    relay::reset_on_close(lease.stream.tcp(), true);
+                    return Err(failure.answer());
+                }
+            }
+            log.retried(worker);
+        }
+    }
+
+    async fn attempt(
+        &self,
+        client: &mut Passing,
+        lease: &mut Lease,
+        header: &[u8],
+    ) -> Result<Opened, Failure> {
+        let endpoint = &mut lease.stream;
+        let timer = client.tcp.timer();
+        let handshake_timeout = self.settings.timeouts().handshake;
+        timer.set(handshake_timeout);
+        let opening = match client.start {
+            Start::Port => {
+                timer.set(handshake_timeout.min(self.timeouts.upgraded_idle));
+                return opening::relay_until_reply(
+                    &mut client.tcp,
+                    endpoint,
+                    header,
+                    &mut client.hello,
+                    &timer,
+                )
+                .await;
+            }
+            Start::Postgres { requests_tls: true } => {
+                let request = [header, &postgres::SSL_REQUEST].concat();
+                if opening::exchange(endpoint, &request, &timer).await? != [postgres::ACCEPTED] {
+                    return Err(Failure::UpstreamProtocol("upstream-not-postgres-tls"));
+                }
+                client.hello.clone()
+            }
+            Start::Tls | Start::Postgres { .. } => [header, &client.hello].concat(),
+        };
+        opening::exchange(endpoint, &opening, &timer)
+            .await
+            .map(Opened::Replied)
+    }
+}
+
+/// The PROXY protocol header for a client. It is empty if the upstream wants none.
+fn proxy_header(
+    upstream: &Upstream,
+    socket: &ClientSocket,
+    peer: SocketAddr,
+    local: Option<SocketAddr>,
+) -> Result<Vec<u8>, Answer> {
+    if !upstream.protocol.sends_proxy_header() {
+        return Ok(Vec::new());
+    }
+    let local = local.or_else(|| socket.tcp().local_addr().ok());
+    let addresses = ProxiedAddresses {
+        source: peer,
+        destination: local.ok_or(Failure::ClientGone.answer())?,
+    };
+    Ok(proxy_protocol::write(Some(addresses)))
 }

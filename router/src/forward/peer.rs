@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::response::Parts;
 use http::{HeaderMap, Method, Response};
 
+use super::admission::Admission;
 use super::attempts::{Attempts, Reached};
 use super::client::Client;
 use super::edits::Edits;
@@ -33,6 +34,8 @@ pub(super) struct Request<'a> {
     pub(super) settings: &'a RequestSettings,
     pub(super) timer: &'a Timer,
     pub(super) facts: Facts,
+    /// Present if the request may become a tunnel.
+    pub(super) admission: Option<&'a Admission>,
 }
 
 /// What a request's head says about how to forward it.

@@ -42,6 +42,16 @@ pub(crate) fn check(
     client: IpAddr,
     framing: Framing,
 ) -> Result<(), Answer> {
+    check_client(options, client)?;
+    if matches!(framing, Framing::Length(length) if length > options.body_limit(&settings.limits)) {
+        return Err(Failure::BODY_TOO_LARGE.answer());
+    }
+    Ok(())
+}
+
+/// Applies the allow list and the deny list.
+#[inline]
+pub(super) fn check_client(options: &RouteOptions, client: IpAddr) -> Result<(), Answer> {
     if options
         .allow
         .as_ref()
@@ -51,9 +61,6 @@ pub(crate) fn check(
     }
     if options.deny.as_ref().is_some_and(|it| it.contains(client)) {
         return Err(Answer::new(403, "client-denied"));
-    }
-    if matches!(framing, Framing::Length(length) if length > options.body_limit(&settings.limits)) {
-        return Err(Failure::BODY_TOO_LARGE.answer());
     }
     Ok(())
 }

@@ -98,6 +98,7 @@ async fn forward(
             address,
             authority.port,
         ),
+        admission: None,
     };
     let forwarding = client.forwarding(address, authority.text);
     if upstream.protocol == UpstreamProtocol::Http2

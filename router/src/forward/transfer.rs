@@ -10,12 +10,16 @@ use super::failure::Failure;
 use crate::limits::traffic::DropKind;
 use crate::limits::{Claim, Limit, Pressure, Shared};
 use crate::timers::{TICK, Timer, millis};
-use crate::upstream::Gate;
+use crate::upstream::{Gate, SESSION_SILENCE};
 
 /// Milliseconds until the first measurement, in which the buffers of a blocked transfer fill.
 const SETTLE: u64 = 2 * millis(TICK);
 /// Milliseconds between later measurements.
 const INTERVAL: u64 = 1_000;
+/// Milliseconds between two checks that the endpoint's host acknowledges a session's data.
+const SESSION_CHECK_INTERVAL: u64 = 4_000;
+/// The checks that follow a session's last data. They outlast [`SESSION_SILENCE`].
+const SESSION_CHECKS: u8 = (millis(SESSION_SILENCE) / SESSION_CHECK_INTERVAL) as u8 + 3;
 
 /// What a transfer waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +63,7 @@ pub(super) struct Transfer<'a> {
     bytes: u64,
     measure_at: Option<u64>,
     host_checked_at: u64,
+    session_checks_left: u8,
     /// Counts it as starting or as blocked.
     state: Option<Claim>,
     charge: Option<Claim>,
@@ -79,6 +84,7 @@ impl<'a> Transfer<'a> {
             bytes: 0,
             measure_at: None,
             host_checked_at: now,
+            session_checks_left: 0,
             state: None,
             charge: None,
             is_throttled: false,
@@ -89,6 +95,16 @@ impl<'a> Transfer<'a> {
     #[inline]
     pub(super) fn start(&mut self) {
         self.state = Some(self.gate.account.claim(Shared::Starting, 1));
+    }
+
+    /// Waits for the start of a relay. One that is silent for longer than [`SETTLE`] no longer counts as starting.
+    pub(super) async fn while_starting<T>(&mut self, start: impl Future<Output = T>) -> T {
+        let mut start = std::pin::pin!(start);
+        if let Ok(started) = tokio::time::timeout(Duration::from_millis(SETTLE), &mut start).await {
+            return started;
+        }
+        self.state = None;
+        start.await
     }
 
     /// Restarts the timeout.
@@ -104,6 +120,13 @@ impl<'a> Transfer<'a> {
         if self.bytes >= 8 << 10 {
             (self.bytes, self.buffer_moved_at) = (0, self.timer.now());
         }
+    }
+
+    /// Notes that an open session has sent data to the endpoint. The kernel sends no keepalive probes while data is
+    /// unacknowledged, and the client sees the router's acknowledgements, so nothing else notices a dead host.
+    #[inline]
+    pub(super) fn expect_acknowledgement(&mut self) {
+        self.session_checks_left = SESSION_CHECKS;
     }
 
     /// Whether it must read less at a time, because its tenant is short of memory.
@@ -158,6 +181,15 @@ impl<'a> Transfer<'a> {
                 self.host_checked_at = now;
             }
             next = next.min(after(self.host_checked_at, self.host_timeout));
+        } else if self.session_checks_left > 0 {
+            if self.host_checked_at + SESSION_CHECK_INTERVAL <= now {
+                if probe.is_endpoint_lost(SESSION_SILENCE) {
+                    return Err(Failure::UpstreamLost);
+                }
+                self.host_checked_at = now;
+                self.session_checks_left -= 1;
+            }
+            next = next.min(self.host_checked_at + SESSION_CHECK_INTERVAL);
         }
         if deadline > now {
             return Ok(next);

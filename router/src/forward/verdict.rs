@@ -20,7 +20,9 @@ pub(super) fn verdict(
     use Failure::{ClientBody, ClientGone, ClientStalled, UpstreamGone, UpstreamStalled};
     match (status, failure) {
         (Some(502..=504), _) => Verdict::Suspect("upstream-gateway-error"),
-        (_, Some(Failure::Reclaimed | Failure::Evicted)) => Verdict::Unknown,
+        (_, Some(Failure::Reclaimed | Failure::Evicted | Failure::Idle | Failure::Revoked(_))) => {
+            Verdict::Unknown
+        }
         // A watch may be silent for as long as it likes.
         (Some(_), None | Some(ClientGone | ClientBody(_) | ClientStalled | UpstreamStalled)) => {
             Verdict::Served

@@ -18,6 +18,7 @@ pub(crate) async fn serve(mut tcp: ClientSocket, peer: SocketAddr, port: u16, wo
     };
     let rule = HostMatch::of_port(port);
     let Some(target) = worker.snapshot().routes.get(&rule).cloned() else {
+        tcp.discard_on_close();
         return worker.metrics.refusals.increment("unknown-port");
     };
     let client = Passing {

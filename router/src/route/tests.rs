@@ -13,10 +13,22 @@ use crate::upstream::{Retired, Upstream};
 use crate::wire::host::{InvalidHost, NormalizedHost};
 
 fn upstream() -> Arc<Upstream> {
+    upstream_of("acme")
+}
+
+pub(crate) fn registry_route(tenant: &str, host: &str) -> RouteTarget {
+    RouteTarget {
+        host: host.parse().unwrap(),
+        origin: Origin::Registry,
+        ..target("example.org", 1, &upstream_of(tenant))
+    }
+}
+
+fn upstream_of(tenant: &str) -> Arc<Upstream> {
     Arc::new(Upstream {
         id: 1,
-        tenant: "acme".into(),
-        owner: crate::limits::Tenants::default().tenant(&"acme".into()),
+        tenant: tenant.into(),
+        owner: crate::limits::Tenants::default().tenant(&tenant.into()),
         limits: Default::default(),
         usage: Default::default(),
         failures: 0.into(),

@@ -29,6 +29,10 @@ const PROBED_EVERY: Duration = Duration::from_secs(3);
 /// Probes that may be lost, one after the other.
 const PROBES: u32 = 3;
 
+/// How long the host of an open session may acknowledge nothing. It is what the probes allow a session on which nothing moves.
+pub(crate) const SESSION_SILENCE: Duration =
+    PROBED_AFTER.saturating_add(PROBED_EVERY.saturating_mul(PROBES));
+
 /// Retransmissions that may be lost, one after the other: a single loss is no silence.
 const RETRANSMITS: u8 = 2;
 

@@ -18,10 +18,36 @@ const fn request(code: u16) -> [u8; 8] {
     [0, 0, 0, 8, major[0], major[1], minor[0], minor[1]]
 }
 
-/// Returns the ErrorResponse for a client without TLS. libpq also gets it when it falls back to plain text after a refused handshake.
-pub(crate) fn tls_required() -> Vec<u8> {
-    // 57P03 is cannot_connect_now. pg_isready takes any other error for a server that is up.
-    const FIELDS: &[u8] = b"SFATAL\0VFATAL\0C57P03\0\
-        Munless an error above is the cause: this port selects a database by its host name, which needs TLS: check the host name, and use sslmode=verify-full\0\0";
-    [b"E", &(FIELDS.len() as u32 + 4).to_be_bytes()[..], FIELDS].concat()
+/// The number of bytes that follow, if these start a CancelRequest: a process ID, and a key of 4 to 256 bytes.
+pub(crate) fn cancel_request_rest(start: [u8; 8]) -> Option<usize> {
+    let [a, b, c, d, code @ ..] = start;
+    let length = u32::from_be_bytes([a, b, c, d]) as usize;
+    (code == request(5678)[4..] && (16..=268).contains(&length)).then(|| length - start.len())
+}
+
+/// Returns the ErrorResponse for a client without TLS. Clients also get it when they fall back to plain text, after a wrong
+/// password or a refused handshake, and some then show only this error.
+pub(crate) fn tls_required(follows_refusal: bool) -> Vec<u8> {
+    // pg_isready takes any error but 57P03 (cannot_connect_now) for a server that is up. After 28000, which PostgreSQL itself
+    // sends if it requires TLS, `sslmode=allow` tries again with TLS.
+    let (code, advice) = if follows_refusal {
+        (
+            "57P03",
+            "check the host name, and that the database is up and admits your address",
+        )
+    } else {
+        (
+            "28000",
+            "use sslmode=verify-full; if your client has tried TLS first, check the user name and the password",
+        )
+    };
+    let fields = format!(
+        "SFATAL\0VFATAL\0C{code}\0Mthis port selects a database by its host name, which needs TLS: {advice}\0\0"
+    );
+    [
+        b"E",
+        &(fields.len() as u32 + 4).to_be_bytes()[..],
+        fields.as_bytes(),
+    ]
+    .concat()
 }

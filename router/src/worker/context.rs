@@ -22,6 +22,8 @@ use crate::upstream::Pools;
 /// One core's share.
 pub(crate) struct Worker {
     pub(crate) timers: Rc<Timers>,
+    /// These are also woken when the snapshot has changed, so that long sessions can check their routes.
+    pub(crate) session_timers: Rc<Timers>,
     pub(crate) pools: Pools,
     pub(crate) metrics: Arc<Shard>,
     pub(crate) log: RefCell<Logger>,
@@ -34,6 +36,7 @@ pub(crate) struct Worker {
     snapshot: RefCell<SnapshotRef>,
     /// A copy of its settings, which a request can keep without keeping all routes.
     settings: RefCell<Rc<ReloadableSettings>>,
+    announced_generation: Cell<u64>,
     budget: Arc<Budget>,
     date: RefCell<Rc<str>>,
     clients: RefCell<Connections>,
@@ -70,6 +73,8 @@ impl Worker {
                 seed,
             ),
             timers,
+            session_timers: Timers::new(),
+            announced_generation: Cell::new(snapshot.generation),
             metrics,
             log: RefCell::new(log),
             buffers: Buffers::default(),
@@ -103,6 +108,11 @@ impl Worker {
     /// The settings of the snapshot that [`Self::snapshot`] returned last.
     pub(crate) fn settings(&self) -> Rc<ReloadableSettings> {
         Rc::clone(&self.settings.borrow())
+    }
+
+    /// The generation of the snapshot for which [`Self::session_timers`] were last woken.
+    pub(crate) fn announced_generation(&self) -> u64 {
+        self.announced_generation.get()
     }
 
     /// The time as `Date` wants it (RFC 9110, section 5.6.7), at most a second old.
@@ -173,7 +183,9 @@ impl Worker {
 
     /// Ten times a second: deadlines and buffer memory. Once a second: the date, dead connections, the log.
     pub(crate) fn tick(&self, count: u64) {
-        self.timers.tick(Instant::now());
+        let now = Instant::now();
+        self.timers.tick(now);
+        self.session_timers.tick(now);
         let at_limit = &self.metrics.at_connection_limit;
         if at_limit.value() > 0
             && (!self.is_full()
@@ -196,7 +208,10 @@ impl Worker {
             self.date.replace(http_date());
             self.pools.sweep();
             // Also when no request comes by: an old snapshot is not kept for long.
-            drop(self.snapshot());
+            let generation = self.snapshot().generation;
+            if self.announced_generation.replace(generation) != generation {
+                self.session_timers.wake_all();
+            }
         }
     }
 }

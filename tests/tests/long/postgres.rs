@@ -73,6 +73,29 @@ fn psql_reaches_the_database_of_its_host_name() {
         }
     }
 
+    // The router has refused no handshake yet, so its error lets the client try TLS.
+    assert_eq!(
+        psql(&edge, "red.example.org", "sslmode=allow", "select 1"),
+        "1\n"
+    );
+
+    // psql sends its cancel request without TLS.
+    let client =
+        Tool::new("timeout").args(["--signal=INT", "3", &postgres::program("psql").unwrap()]);
+    let target = format!(
+        "host=red.example.org hostaddr={} user=postgres",
+        edge.port(5432).ip()
+    );
+    let cancelled = client
+        .args([&target, "-Xc", "select pg_sleep(20)"])
+        .run()
+        .unwrap();
+    assert!(
+        cancelled.stderr.contains("canceling statement"),
+        "{}",
+        cancelled.stderr
+    );
+
     for (name, options, expected) in [
         ("red.example.org", "sslmode=disable", "needs TLS"),
         ("green.example.org", "", "check the host name"),

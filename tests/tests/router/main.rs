@@ -33,6 +33,7 @@ mod passthrough;
 mod pooling;
 mod redirect;
 mod refusals;
+mod relay_failures;
 mod reload;
 mod request_ids;
 mod route_policy;

@@ -3,6 +3,10 @@
 //! Small amounts are copied, which takes fewer system calls; bulk without a TLS tunnel goes through a pipe with splice(2). A worker has one
 //! buffer and one pipe for all of its connections, and both are empty between calls: what the receiver does not take at
 //! once moves to a buffer of that connection. So a connection needs no more descriptors, and no memory while it is idle.
+//!
+//! A side sees an ordinary close only if the other side has closed in the ordinary way. Every other end is a reset, so that
+//! nobody takes half a transfer for the whole. Both sockets are set to reset on close from the start, which also covers
+//! a relay that is dropped and a router that is killed.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -15,9 +19,11 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use config::router::Timeouts;
 use nix::fcntl::SpliceFFlags;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::delivery::until_delivered;
 use crate::forward::failure::Failure;
 use crate::forward::transfer::{Awaited, Probe, Transfer};
 use crate::limits::buffers;
@@ -53,17 +59,29 @@ pub(super) async fn relay(
     mut count: impl FnMut(u64, u64, &TcpStream),
 ) -> Result<(), Failure> {
     let (mut up, mut down) = (Direction::new(Vec::new()), Direction::new(reply));
+    reset_on_close(&socket.tcp(), true);
+    reset_on_close(endpoint.tcp(), true);
     let ended = poll_fn(|cx| {
+        if socket.is_reset() {
+            return Poll::Ready(Err(Failure::Evicted));
+        }
         let client = &mut *socket.tcp();
         loop {
             // One step each, so that neither direction starves the other.
-            let steps = match endpoint {
-                Stream::Plain(tcp) => [up.step(client, tcp, cx), down.step(tcp, client, cx)],
-                Stream::Tls(_) => [
-                    up.step_with_tls(client, endpoint, cx),
-                    down.step_with_tls(endpoint, client, cx),
-                ],
+            up.sender_error = down.receiver_error;
+            let up_step = match endpoint {
+                Stream::Plain(tcp) => up.step(client, tcp, cx),
+                Stream::Tls(tls) => up.step_with_tls(client, tls, cx),
             };
+            down.sender_error = up.receiver_error;
+            let down_step = match endpoint {
+                Stream::Plain(tcp) => down.step(tcp, client, cx),
+                // Unlike `Stream`, this takes a close without close_notify for an error.
+                Stream::Tls(tls) => down.step_with_tls(tls, client, cx),
+            };
+            if up.bytes > 0 {
+                transfer.expect_acknowledgement();
+            }
             if up.bytes + down.bytes > 0 {
                 transfer.count(up.bytes + down.bytes);
                 count(
@@ -72,12 +90,20 @@ pub(super) async fn relay(
                     endpoint.tcp(),
                 );
             }
-            if steps.iter().any(|it| matches!(it, Poll::Ready(Err(_)))) || (up.ended && down.ended)
-            {
-                return Poll::Ready(Ok(()));
-            }
-            if steps.iter().all(Poll::is_pending) {
-                break;
+            match (up_step, down_step) {
+                (Poll::Ready(Err(_)), _) => return Poll::Ready(Err(Failure::ClientGone)),
+                (_, Poll::Ready(Err(error))) => {
+                    return Poll::Ready(Err(Failure::of_upstream(&error)));
+                }
+                _ if up.ended && down.ended => {
+                    return Poll::Ready(match (down.receiver_error, up.receiver_error) {
+                        (Some(_), _) => Err(Failure::ClientGone),
+                        (None, Some(kind)) => Err(Failure::of_upstream(&kind.into())),
+                        (None, None) => Ok(()),
+                    });
+                }
+                (Poll::Pending, Poll::Pending) => break,
+                _ => {}
             }
             transfer.moved();
         }
@@ -98,13 +124,33 @@ pub(super) async fn relay(
             endpoint,
             pending: up.pending.len() + down.pending.len(),
         };
-        transfer.poll(awaited, timeout, &mut sockets, cx).map(Err)
+        Poll::Ready(Err(
+            match ready!(transfer.poll(awaited, timeout, &mut sockets, cx)) {
+                Failure::UpstreamStalled if awaited == Awaited::Body => Failure::Idle,
+                failure => failure,
+            },
+        ))
     })
     .await;
-    if ended.is_err() && !down.pending.is_empty() {
+    // A reset discards what the kernel has not sent, and that often is the error message that explains it.
+    if down.is_complete() {
+        reset_on_close(&socket.tcp(), false);
+    } else {
+        if ended == Err(Failure::UpstreamGone) {
+            Box::pin(until_delivered(|| buffers::unsent_bytes(&*socket.tcp()))).await;
+        }
         socket.discard_on_close();
     }
+    if up.is_complete() {
+        reset_on_close(endpoint.tcp(), false);
+    } else if ended == Err(Failure::ClientGone) {
+        Box::pin(until_delivered(|| buffers::unsent_bytes(endpoint.tcp()))).await;
+    }
     ended
+}
+
+pub(super) fn reset_on_close(socket: &TcpStream, resets: bool) {
+    let _ = SockRef::from(socket).set_linger(resets.then_some(Duration::ZERO));
 }
 
 struct Sockets<'a> {
@@ -126,9 +172,8 @@ impl Probe for Sockets<'_> {
         buffers::idle_time(self.endpoint.tcp())
     }
 
-    /// A relay never waits for a response head.
-    fn is_endpoint_lost(&self, _: Duration) -> bool {
-        false
+    fn is_endpoint_lost(&self, timeout: Duration) -> bool {
+        self.endpoint.is_unacknowledged(timeout)
     }
 
     fn shrink(&mut self) {
@@ -145,6 +190,10 @@ struct Direction {
     /// The sender has closed, and TLS has yet to pass that on.
     is_closing: bool,
     ended: bool,
+    /// The first error of a write.
+    receiver_error: Option<io::ErrorKind>,
+    /// The other direction's `receiver_error`. A socket reports a reset only once, and after that reads as closed.
+    sender_error: Option<io::ErrorKind>,
     /// Not counted yet.
     bytes: u64,
 }
@@ -158,6 +207,31 @@ impl Direction {
             is_flushing: false,
             is_closing: false,
             ended: false,
+            receiver_error: None,
+            sender_error: None,
+        }
+    }
+
+    /// Whether the sender has closed, and the receiver was given everything.
+    fn is_complete(&self) -> bool {
+        self.ended && self.receiver_error.is_none()
+    }
+
+    /// The bytes that a write took. After an error the next write fails too, and ends the direction.
+    fn written(&mut self, result: io::Result<usize>) -> usize {
+        result.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::WouldBlock {
+                self.receiver_error.get_or_insert(error.kind());
+            }
+            0
+        })
+    }
+
+    /// Fails if the end of the input was a reset. A write fails with a broken pipe if the peer had closed before its reset.
+    fn check_end(&self) -> io::Result<()> {
+        match self.sender_error {
+            None | Some(io::ErrorKind::BrokenPipe) => Ok(()),
+            Some(kind) => Err(kind.into()),
         }
     }
 
@@ -190,6 +264,7 @@ impl Direction {
         self.bytes += moved as u64;
         fairness::charge(moved, cx);
         if moved == 0 {
+            self.check_end()?;
             self.ended = true;
             // A receiver that is gone is noticed in the other direction.
             let _ = Pin::new(to).poll_shutdown(cx);
@@ -217,6 +292,9 @@ impl Direction {
         });
         self.is_flushing = false;
         if self.is_closing || flushed.is_err() {
+            if !self.is_closing {
+                self.written(flushed.map(|()| 0));
+            }
             self.ended = true;
             return Poll::Ready(Ok(()));
         }
@@ -224,13 +302,16 @@ impl Direction {
             let mut buffer = ReadBuf::new(buffer);
             ready!(Pin::new(from).poll_read(cx, &mut buffer))?;
             let read = buffer.filled();
-            self.is_closing = read.is_empty();
+            if read.is_empty() {
+                self.check_end()?;
+                self.is_closing = true;
+                return Poll::Ready(Ok(()));
+            }
             self.bytes += read.len() as u64;
             fairness::charge(read.len(), cx);
             let sent = match Pin::new(to).poll_write(cx, read) {
-                Poll::Ready(Ok(sent)) => sent,
-                // An error comes again when the rest is written.
-                _ => 0,
+                Poll::Ready(result) => self.written(result),
+                Poll::Pending => 0,
             };
             self.pending = Bytes::copy_from_slice(&read[sent..]);
             Poll::Ready(Ok(()))
@@ -246,7 +327,10 @@ impl Direction {
             Ok(sent) if sent == self.pending.len() => self.pending = Bytes::new(),
             Ok(sent) => self.pending.advance(sent),
             // The other direction goes on: the receiver may have sent something before it closed.
-            Err(_) => self.ended = true,
+            Err(error) => {
+                self.receiver_error.get_or_insert(error.kind());
+                self.ended = true;
+            }
         }
         Poll::Ready(())
     }
@@ -262,8 +346,7 @@ impl Direction {
             ready!(Pin::new(from).poll_read(cx, &mut buffer))?;
             let read = buffer.filled();
             if !read.is_empty() {
-                // An error comes again when the rest is written.
-                let sent = to.try_write(read).unwrap_or(0);
+                let sent = self.written(to.try_write(read));
                 self.pending = Bytes::copy_from_slice(&read[sent..]);
             }
             Poll::Ready(Ok(read.len()))
@@ -274,7 +357,7 @@ impl Direction {
         let read = from.try_io(Interest::READABLE, || splice(from, &pipe.1, SPLICE_BYTES));
         if let Ok(read @ 1..) = read {
             let sent = to.try_io(Interest::WRITABLE, || splice(&pipe.0, to, read));
-            let mut rest = vec![0; read - sent.unwrap_or(0)];
+            let mut rest = vec![0; read - self.written(sent)];
             pipe.0.read_exact(&mut rest)?;
             self.pending = rest.into();
         }
