@@ -18,6 +18,7 @@
 //! | [`settings`] | Holds the options of `router.yaml` that apply to every route. |
 //! | [`observe`] | Writes metrics, the access log and diagnostics. |
 //! | [`limits`] | Counts each tenant's traffic and resources, and keeps the tenant within its share. |
+//! | `scheduler` | Orders the responses of an HTTP/2 or HTTP/3 connection by their priority. |
 //! | [`wire`] | Parses and writes each protocol's bytes, without I/O. |
 //! | `system` | Wraps the facilities of the kernel and of Tokio. |
 //!
@@ -43,6 +44,7 @@ pub(crate) mod timers;
 pub mod wire;
 
 pub mod limits;
+pub(crate) mod scheduler;
 pub mod settings;
 
 pub mod observe;

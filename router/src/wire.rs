@@ -9,6 +9,7 @@ pub mod host;
 pub mod hpack;
 pub mod http1;
 pub(crate) mod postgres;
+pub(crate) mod priority;
 pub mod proxy_protocol;
 
 pub mod http3;

@@ -34,7 +34,7 @@ use crate::worker::Worker;
 const CONNECTION_WINDOW: u32 = 128 * window::USUAL;
 /// What tiny frames may cost h2 beyond their bytes: enough for a stream's window full of 10-byte messages.
 const FRAME_BUDGET: usize = 2 * 1024 * 1024;
-/// How long a window stays wide while there is no stream.
+/// How long a window stays wide while nothing is uploaded.
 const WIDE: Duration = Duration::from_secs(2);
 
 /// Serves one client until it leaves, idles too long, or the worker drains.
@@ -92,6 +92,7 @@ where
         idle,
         streams,
         window: Window::new(),
+        last_taken: 0,
         ping: None,
         busy: true,
         marked_idle: true,
@@ -125,6 +126,8 @@ struct Session<C: AsyncRead + AsyncWrite + Unpin> {
     idle: Duration,
     streams: Rc<Streams>,
     window: Window,
+    /// What endpoints had taken when the timer of a wide window was last set.
+    last_taken: u64,
     buffer: Rc<SendBuffer>,
     /// Present once the window has asked for it.
     ping: Option<PingPong>,
@@ -213,7 +216,12 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
             {
                 *waker = Some(cx.waker().clone());
             }
-            self.timer.clear();
+            let taken = self.streams.taken.get();
+            if !self.window.is_wide() {
+                self.timer.clear();
+            } else if std::mem::replace(&mut self.last_taken, taken) != taken {
+                self.timer.set(WIDE);
+            }
         } else if self.busy {
             let wide = self.window.is_wide();
             self.timer.set(if wide { WIDE } else { self.idle });
@@ -223,6 +231,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         self.buffer
             .is_congested
             .set(flushed.is_pending() && coop::has_budget_remaining());
+        self.buffer.scheduler.grant(flushed.is_ready(), cx);
         if !busy && !self.marked_idle && flushed.is_ready() && !self.connection.has_streams() {
             self.marked_idle = true;
             self.timer.mark_idle();
@@ -230,6 +239,9 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         if self.timer.poll_expired(cx).is_ready() {
             if self.window.is_wide() && self.set_window(window::USUAL) {
                 // Others may have what it was lent.
+            } else if busy {
+                self.timer.set(WIDE);
+                return self.timer.poll_expired(cx);
             } else if self.poll_idle(cx).is_pending() {
                 return Poll::Pending;
             } else if self.leaving {

@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use http::header::{EXPECT, HOST, USER_AGENT};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 use super::raw_paths::RawPath;
 use super::respond::Answer;
@@ -13,6 +13,7 @@ use crate::wire::http1::head::{Framing, declared_length};
 use crate::wire::http1::host::HostPort;
 use crate::wire::http1::rewrite::{self, Forwarding};
 use crate::wire::http1::target::is_target;
+use crate::wire::priority::Priority;
 
 /// The host a request is for: `:authority`, or Host where that is absent. Both must agree (RFC
 /// 9113, section 8.3.1).
@@ -94,6 +95,17 @@ pub(crate) fn write_head(
     };
     rewrite::request_framing(framing, out);
     out.extend_from_slice(b"\r\n");
+}
+
+pub(crate) fn priority(parts: &Parts) -> Priority {
+    const PRIORITY: HeaderName = HeaderName::from_static("priority");
+    Priority::parse(
+        parts
+            .headers
+            .get_all(PRIORITY)
+            .iter()
+            .map(HeaderValue::as_bytes),
+    )
 }
 
 /// The fields of a map, as the rules take them.

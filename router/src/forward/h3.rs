@@ -247,6 +247,8 @@ impl Session {
             && (self.has_idled || worker.closes_idle());
         let idle = if hurries {
             SILENCE
+        } else if is_delivered && self.shared.credit.has_surplus() {
+            SILENCE.min(worker.settings().timeouts.client_idle)
         } else {
             worker.settings().timeouts.client_idle
         };
@@ -318,6 +320,7 @@ async fn serve_stream(stream: Stream, shared: &Shared) {
         stream::respond(answer, &mut stream, worker, &mut log);
         log.end(worker);
     };
+    let has_head = matches!(head, Some(Ok(_)));
     match head {
         Some(Ok(parts)) => stream::serve(&parts, &mut stream, client, worker).await,
         None => respond(Answer::new(408, "request-head-timeout")),
@@ -338,6 +341,9 @@ async fn serve_stream(stream: Stream, shared: &Shared) {
     tokio::select! {
         biased;
         _ = poll_fn(|cx| stream.poll_flush(cx)) => {}
-        () = timer.expired() => {}
+        () = timer.expired() => return,
+    }
+    if has_head {
+        stream.linger(worker).await;
     }
 }

@@ -17,6 +17,35 @@ const LONGEST: Duration = Duration::from_secs(30);
 /// How much may: some 300 Mbit/s for [`LONGEST`].
 const MOST_BYTES: usize = 1 << 30;
 
+/// What is left of the time and the bytes for which input is discarded.
+pub(super) struct Allowance {
+    bytes: usize,
+    until: u64,
+}
+
+impl Allowance {
+    pub(super) fn new(worker: &Worker) -> Self {
+        Self {
+            bytes: MOST_BYTES,
+            until: worker.timers.later(LONGEST),
+        }
+    }
+
+    /// A drain shortens the time.
+    pub(super) fn has_time(&mut self, worker: &Worker) -> bool {
+        if worker.is_draining() {
+            self.until = self.until.min(worker.timers.later(SILENCE));
+        }
+        worker.timers.now() < self.until
+    }
+
+    /// False if the bytes are used up.
+    pub(super) fn take(&mut self, bytes: usize) -> bool {
+        self.bytes = self.bytes.saturating_sub(bytes);
+        self.bytes > 0
+    }
+}
+
 /// Closes our side of a connection, and then waits for the client's.
 pub(crate) async fn linger(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -32,15 +61,8 @@ pub(crate) async fn linger(
         return;
     }
     let mut sink = worker.buffers.take();
-    let mut left = MOST_BYTES;
-    let mut end = worker.timers.later(LONGEST);
-    loop {
-        if worker.is_draining() {
-            end = end.min(worker.timers.later(SILENCE));
-        }
-        if worker.timers.now() >= end {
-            break;
-        }
+    let mut allowance = Allowance::new(worker);
+    while allowance.has_time(worker) {
         sink.clear();
         sink.reserve(READ_BYTES);
         let read = tokio::select! {
@@ -48,10 +70,9 @@ pub(crate) async fn linger(
             read = io.read_buf(&mut sink) => read.unwrap_or(0),
             () = timer.expired() => 0,
         };
-        if read == 0 || read > left {
+        if read == 0 || !allowance.take(read) {
             break;
         }
-        left -= read;
         timer.set(SILENCE);
     }
     worker.buffers.give(sink);

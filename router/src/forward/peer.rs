@@ -105,6 +105,9 @@ pub(super) trait ClientStream: Downstream {
     /// Notes the length that the request has announced.
     fn expect_length(&mut self, _: u64) {}
 
+    /// Notes that the request has a route and is within its limits.
+    fn admitted(&mut self) {}
+
     /// Queues one of the router's own responses.
     fn answer(&mut self, head: Response<()>, body: Bytes);
 

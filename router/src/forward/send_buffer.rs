@@ -1,6 +1,9 @@
 //! The response data that waits inside the h2 crate for one client connection.
 //!
 //! h2 does not tell what it holds, so each [`Payload`] counts itself until h2 has written or dropped it.
+//!
+//! Nothing can overtake what h2, TLS and the kernel have taken. On a slow line that would be seconds of data, so there
+//! all three get little at a time, and the [`Scheduler`] decides what comes next.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,11 +14,20 @@ use bytes::{Buf, Bytes};
 
 use super::coalesce::FRAME_PAYLOAD;
 use super::peer::Closed;
+use crate::limits::buffers;
+use crate::scheduler::Scheduler;
+use crate::system::tcp_info::TcpInfo;
 use crate::timers::Timer;
 use crate::worker::{ClientSocket, LARGE_BYTES};
 
 /// What the streams of a connection share. Beyond it, each of them queues one frame.
 pub(super) const SHARED_BYTES: usize = 256 << 10;
+/// What they share on a slow line.
+const SLOW_SHARED_BYTES: usize = 32 << 10;
+/// A line below this many bytes per second (48 Mbit/s) is slow. A faster one sends all buffers within 80 ms.
+const SLOW_RATE: u64 = 6_000_000;
+/// Milliseconds between two measurements of the line.
+const MEASURE_INTERVAL: u64 = 200;
 /// What h2 allocates for a queued frame.
 const FRAME_OVERHEAD: usize = 256;
 
@@ -29,6 +41,9 @@ pub(super) struct SendBuffer {
     written_at: Cell<u64>,
     /// The socket is full, so the line and not flow control holds the data back.
     pub(super) is_congested: Cell<bool>,
+    is_slow: Cell<bool>,
+    measure_at: Cell<u64>,
+    pub(super) scheduler: Scheduler,
 }
 
 /// The data of one stream.
@@ -62,6 +77,9 @@ impl SendBuffer {
             written: Cell::new(0),
             written_at: Cell::new(0),
             is_congested: Cell::new(false),
+            is_slow: Cell::new(false),
+            measure_at: Cell::new(0),
+            scheduler: Scheduler::default(),
         })
     }
 
@@ -70,10 +88,16 @@ impl SendBuffer {
         self.queued.get() < SHARED_BYTES && !self.is_congested.get()
     }
 
+    /// Whether streams must wait for the scheduler. On a fast line a full h2 does not count, so that many responses leave in one write.
+    #[inline]
+    pub(super) fn is_contended(&self) -> bool {
+        self.is_congested.get() || (self.is_slow.get() && self.queued.get() >= SLOW_SHARED_BYTES)
+    }
+
     /// How much a stream should read at a time.
     #[inline]
     pub(super) fn piece_bytes(&self) -> usize {
-        if self.has_room() {
+        if self.has_room() && !self.is_slow.get() {
             LARGE_BYTES
         } else {
             FRAME_PAYLOAD
@@ -88,6 +112,11 @@ impl SendBuffer {
     ) -> Payload {
         let cost = data.len() + FRAME_OVERHEAD;
         self.queued.update(|it| it + cost);
+        if (self.is_slow.get() || self.queued.get() >= SLOW_SHARED_BYTES)
+            && self.clock.now() >= self.measure_at.get()
+        {
+            self.measure_line();
+        }
         match stream {
             Some(stream) => {
                 stream.queued.update(|it| it + cost);
@@ -111,6 +140,18 @@ impl SendBuffer {
             return since_write.min(self.socket.idle_time().unwrap_or(Duration::MAX));
         }
         since_write
+    }
+
+    #[cold]
+    fn measure_line(&self) {
+        self.measure_at.set(self.clock.now() + MEASURE_INTERVAL);
+        let tcp = self.socket.tcp();
+        let is_slow = TcpInfo::of(&*tcp).is_some_and(|info| info.pacing_rate < SLOW_RATE);
+        match (self.is_slow.replace(is_slow), is_slow) {
+            (false, true) => buffers::shrink_unsent(&*tcp),
+            (true, false) => drop(buffers::limit_unsent(&*tcp)),
+            _ => {}
+        }
     }
 
     fn since(&self, then: u64) -> Duration {

@@ -84,6 +84,7 @@ async fn forward(
     }
     let (admitted, settings) = policy::admit(&gate, settings, target, address, framing)?;
     drop(snapshot);
+    stream.admitted();
     let (upstream, settings) = (&gate.upstream, &settings);
     let mut request = Request {
         worker,

@@ -4,7 +4,6 @@
 //! neither report its size nor let waiting streams take turns.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,11 +14,17 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use quinn_proto::{StreamId, VarInt};
 
+use crate::scheduler::Scheduler;
+
 /// What may wait beyond the congestion window, usually and while memory is short. TCP clients have the same bounds.
 const UNSENT_BYTES: usize = 128 << 10;
 const SHRUNK_UNSENT_BYTES: usize = 16 << 10;
 /// As Linux's default for TCP.
 const MAX_WINDOW_BYTES: u64 = 4 << 20;
+/// quinn keeps everything behind a lost packet until that is repaired, which takes about two more round trips.
+const WINDOWS_HELD_AFTER_LOSS: u64 = 3;
+/// The most receive credit that may be free without the client knowing it.
+const MAX_UNANNOUNCED_BYTES: usize = 32 << 10;
 
 pub(crate) struct Connection {
     pub(super) state: RefCell<State>,
@@ -28,6 +33,7 @@ pub(crate) struct Connection {
     /// The part of that which streams have not fully passed to quinn. Their requests pay for it.
     pub(super) held: Cell<usize>,
     is_shrunk: Cell<bool>,
+    pub(super) scheduler: Scheduler,
     pub(super) driver: RefCell<Waker>,
     /// Whether the driver is running or has been woken.
     pub(super) is_due: Cell<bool>,
@@ -36,8 +42,9 @@ pub(crate) struct Connection {
 pub(super) struct State {
     pub(super) quic: quinn_proto::Connection,
     pub(super) streams: HashMap<StreamId, Slot, foldhash::fast::RandomState>,
-    /// The streams that wait for room in the send buffer, in turn.
-    pub(super) queue: VecDeque<StreamId>,
+    /// Absent until it has been changed.
+    receive_window: Option<u32>,
+    unannounced_bytes: usize,
 }
 
 /// A stream that has an owner.
@@ -46,8 +53,6 @@ pub(super) struct Slot {
     pub(super) is_readable: bool,
     /// The client wants no more of it.
     pub(super) is_stopped: bool,
-    /// It has left the queue, and may send a piece.
-    pub(super) has_turn: bool,
 }
 
 /// Data that counts until it is acknowledged.
@@ -58,13 +63,15 @@ impl Connection {
         let state = State {
             quic,
             streams: HashMap::default(),
-            queue: VecDeque::new(),
+            receive_window: None,
+            unannounced_bytes: 0,
         };
         Self {
             state: state.into(),
             counted: Arc::default(),
             held: Cell::new(0),
             is_shrunk: Cell::new(false),
+            scheduler: Scheduler::default(),
             driver: Waker::noop().clone().into(),
             is_due: Cell::new(false),
         }
@@ -106,7 +113,10 @@ impl Connection {
 
     /// Lets the client send so many bytes ahead on all streams together.
     pub(crate) fn set_receive_window(&self, bytes: u32) {
-        self.change(|state| state.quic.set_receive_window(bytes.into()));
+        self.change(|state| {
+            state.receive_window = Some(bytes);
+            state.quic.set_receive_window(bytes.into());
+        });
     }
 
     pub(crate) fn ping(&self) {
@@ -123,7 +133,17 @@ impl Connection {
     }
 
     pub(super) fn has_room(&self, state: &State) -> bool {
-        let window = state.quic.congestion_state().window().min(MAX_WINDOW_BYTES);
+        let congestion = state.quic.congestion_state().metrics();
+        let has_lost = congestion.ssthresh.is_some_and(|it| it < u64::MAX);
+        let windows = if has_lost && !self.is_shrunk.get() {
+            WINDOWS_HELD_AFTER_LOSS
+        } else {
+            1
+        };
+        let window = congestion
+            .congestion_window
+            .saturating_mul(windows)
+            .min(MAX_WINDOW_BYTES);
         let unsent = if self.is_shrunk.get() {
             SHRUNK_UNSENT_BYTES
         } else {
@@ -139,6 +159,21 @@ impl Connection {
 }
 
 impl State {
+    /// Counts received bytes that have left the window. quinn tells the client only of an eighth of the window at a time, and
+    /// uploads that wait for their endpoints can leave less than that to all other streams.
+    pub(super) fn count_freed(&mut self, bytes: usize) {
+        let Some(window) = self.receive_window else {
+            return;
+        };
+        self.unannounced_bytes = self.unannounced_bytes.saturating_add(bytes);
+        if self.unannounced_bytes >= MAX_UNANNOUNCED_BYTES {
+            self.unannounced_bytes = 0;
+            // quinn announces every increase at once.
+            self.quic.set_receive_window((window - 1).into());
+            self.quic.set_receive_window(window.into());
+        }
+    }
+
     pub(super) fn wake(&self, id: StreamId) {
         if let Some(slot) = self.streams.get(&id) {
             slot.waker.wake_by_ref();

@@ -91,16 +91,9 @@ impl Driver {
         if state.quic.is_closed() {
             return Err(ConnectionError::LocallyClosed);
         }
-        if self.connection.has_room(state)
-            && let Some(next) = state.queue.pop_front()
-        {
-            if let Some(slot) = state.streams.get_mut(&next) {
-                slot.has_turn = true;
-                slot.waker.wake_by_ref();
-            }
-            // That stream runs first, and may have nothing to send.
-            cx.waker().wake_by_ref();
-        }
+        self.connection
+            .scheduler
+            .grant(self.connection.has_room(state), cx);
         Ok(())
     }
 

@@ -7,6 +7,8 @@ use bytes::{Bytes, BytesMut};
 use quinn_proto::{Dir, ReadError, Side, StreamId, VarInt, WriteError};
 
 use super::connection::{Connection, Slot, State};
+use crate::scheduler::Ticket;
+use crate::wire::priority::Priority;
 
 /// Its owner must call [`Self::close`], or the client waits for it.
 pub(crate) struct Stream {
@@ -17,7 +19,7 @@ pub(crate) struct Stream {
     /// What flow control has held back, and the memory of its buffer.
     unwritten: Bytes,
     held: usize,
-    is_queued: bool,
+    ticket: Ticket,
     /// Whether the end or a reset was sent.
     is_finished: bool,
 }
@@ -36,7 +38,6 @@ impl Stream {
                 waker,
                 is_readable: true,
                 is_stopped,
-                has_turn: false,
             },
         );
         Self {
@@ -45,7 +46,7 @@ impl Stream {
             output: Vec::new(),
             unwritten: Bytes::new(),
             held: 0,
-            is_queued: false,
+            ticket: Ticket::new(id.into(), Priority::UNSTATED),
             is_finished: id.dir() == Dir::Uni && id.initiator() == Side::Client,
         }
     }
@@ -79,6 +80,7 @@ impl Stream {
                 }
             }
             drop(chunks);
+            state.count_freed(data.len());
             if let Some(slot) = state.streams.get_mut(&self.id) {
                 slot.is_readable = data.len() == most;
             }
@@ -89,18 +91,33 @@ impl Stream {
         })
     }
 
-    /// Ready when the connection's send buffer has room, and no other stream has waited longer.
-    pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Ended>> {
+    /// Orders its output among that of the other streams: before it enters the send buffer, and within it.
+    pub(crate) fn set_priority(&mut self, priority: Priority) {
+        self.ticket = Ticket::new(self.id.into(), priority);
+        // The control stream has 0, and goes first.
+        let rank = -1 - i32::from(priority.urgency);
+        let _ = self
+            .connection
+            .state
+            .borrow_mut()
+            .quic
+            .send_stream(self.id)
+            .set_priority(rank);
+    }
+
+    /// Ready with the most bytes that it may add to the connection's send buffer next.
+    pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Ended>> {
         let state = &mut *self.connection.state.borrow_mut();
-        let has_turn = std::mem::take(&mut self.watch(state, cx)?.has_turn);
-        if has_turn || (state.queue.is_empty() && self.connection.has_room(state)) {
-            self.is_queued = false;
-            return Poll::Ready(Ok(()));
-        }
-        if !std::mem::replace(&mut self.is_queued, true) {
-            state.queue.push_back(self.id);
-        }
-        Poll::Pending
+        self.watch(state, cx)?;
+        let has_room = self.connection.has_room(state);
+        self.ticket
+            .poll_turn(&self.connection.scheduler, has_room, cx)
+            .map(Ok)
+    }
+
+    /// Counts bytes of a response's body that were added to the output.
+    pub(crate) fn count_sent(&mut self, bytes: usize) {
+        self.ticket.count(bytes);
     }
 
     /// Ready when the connection has taken all output. With `ends`, the stream ends after it.
@@ -161,7 +178,10 @@ impl Stream {
         let (id, code) = (self.id, VarInt::from_u32(code));
         let is_finished = std::mem::replace(&mut self.is_finished, true);
         self.connection.change(|state| {
-            let _ = state.quic.recv_stream(id).stop(code);
+            if state.quic.recv_stream(id).stop(code).is_ok() {
+                // quinn does not tell how much it has discarded.
+                state.count_freed(usize::MAX);
+            }
             if id.dir() == Dir::Bi
                 && (!is_finished || state.streams.get(&id).is_some_and(|it| it.is_stopped))
             {
@@ -191,9 +211,6 @@ impl Drop for Stream {
         self.hold(0);
         self.connection.change(|state| {
             state.streams.remove(&self.id);
-            if self.is_queued {
-                state.queue.retain(|it| *it != self.id);
-            }
         });
     }
 }

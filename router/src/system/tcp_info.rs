@@ -25,7 +25,10 @@ pub struct TcpInfo {
     pub(crate) last_data_recv: u32,
     /// The time since an acknowledgement was last received, in milliseconds.
     pub(crate) last_ack_recv: u32,
-    _metrics: [u32; 15],
+    _metrics: [u32; 11],
+    /// The rate at which the congestion control would send, in bytes per second.
+    pub(crate) pacing_rate: u64,
+    _max_pacing_rate: u64,
     pub(crate) bytes_acked: u64,
     _counters: [u32; 5],
     /// The minimum round-trip time, in microseconds.
@@ -61,7 +64,7 @@ mod tests {
             };
         }
         same!(retransmits tcpi_retransmits, unacked tcpi_unacked, last_data_sent tcpi_last_data_sent);
-        same!(last_data_recv tcpi_last_data_recv);
+        same!(last_data_recv tcpi_last_data_recv, pacing_rate tcpi_pacing_rate);
         same!(last_ack_recv tcpi_last_ack_recv, bytes_acked tcpi_bytes_acked, min_rtt tcpi_min_rtt);
     }
 }

@@ -16,9 +16,11 @@ use crate::forward::abandoned::{Answered, Answering};
 use crate::forward::coalesce::FRAME_PAYLOAD;
 use crate::forward::edits::{Edits, Message};
 use crate::forward::failure::Failure;
+use crate::forward::h2_request::priority;
 use crate::forward::peer::{ClientStream, Closed, Downstream, Head, Peer, Piece, Trailers};
 use crate::forward::send_buffer::{Payload, SendBuffer, StreamQueue};
 use crate::observe::metrics::ClientProtocol;
+use crate::scheduler::Ticket;
 use crate::upstream::Upload;
 use crate::worker::Worker;
 
@@ -34,6 +36,7 @@ pub(in crate::forward) struct Http2Client<'a> {
     /// Present once the final head has been sent.
     out: Option<SendStream<Payload>>,
     buffer: &'a Rc<SendBuffer>,
+    ticket: Ticket,
     /// Present once the stream has had to wait for its data to leave.
     queue: Option<Rc<StreamQueue>>,
     /// Present if the request has announced the length of its body.
@@ -57,6 +60,7 @@ impl<'a> Http2Client<'a> {
         Self {
             body,
             remaining: None,
+            ticket: Ticket::new(u32::from(respond.stream_id()).into(), priority(parts)),
             respond,
             out: None,
             buffer,
@@ -135,7 +139,13 @@ impl Peer for Http2Client<'_> {
     #[inline]
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Closed>> {
         let room = self.buffer.piece_bytes();
-        self.poll_queue(room / 2, cx).map_ok(|()| room)
+        // The turn comes first, so that a stream is in the queue again before its last piece has left.
+        let turn = ready!(self.ticket.poll_turn(
+            &self.buffer.scheduler,
+            !self.buffer.is_contended(),
+            cx
+        ));
+        self.poll_queue(room / 2, cx).map_ok(|()| room.min(turn))
     }
 
     fn send(&mut self, piece: Piece) -> Result<(), Closed> {
@@ -150,6 +160,7 @@ impl Peer for Http2Client<'_> {
                 return out.send_trailers(trailers.to_map()).map_err(|_| Closed);
             }
         };
+        self.ticket.count(data.len());
         // The stream need not wait for an end that leaves with the connection's next flush.
         let leaves_now = self.has_ended && self.buffer.has_room() && {
             out.reserve_capacity(data.len());
@@ -179,7 +190,11 @@ impl Peer for Http2Client<'_> {
     }
 
     fn idle_time(&self) -> Option<Duration> {
-        Some(self.queue.as_ref()?.idle_time(self.buffer))
+        let queue = self.queue.as_ref()?;
+        if self.ticket.is_waiting() && queue.queued_bytes() == 0 {
+            return Some(self.buffer.idle_time());
+        }
+        Some(queue.idle_time(self.buffer))
     }
 }
 

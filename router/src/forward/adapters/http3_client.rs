@@ -12,7 +12,8 @@ use http::{HeaderMap, Method, Response};
 use crate::forward::client::Client;
 use crate::forward::edits::{self, Edits};
 use crate::forward::failure::Failure;
-use crate::forward::h2_request::fields;
+use crate::forward::h2_request::{fields, priority};
+use crate::forward::linger;
 use crate::forward::peer::{ClientStream, Closed, Downstream, Head, Peer, Piece, Trailers};
 use crate::forward::raw_paths::RawPath;
 use crate::forward::upload_credit::{UploadCredit, Uploading};
@@ -24,7 +25,7 @@ use crate::wire::http3::error::{Code, Error};
 use crate::wire::http3::frames::{self, DATA, HEADERS};
 use crate::wire::http3::message::{Message, Part};
 use crate::wire::http3::qpack::Section;
-use crate::worker::{READ_BYTES, Worker};
+use crate::worker::{READ_BYTES, SILENCE, Worker};
 
 /// A piece of a response. The streams of a connection take turns by pieces.
 const PIECE_BYTES: usize = 32 << 10;
@@ -36,6 +37,8 @@ pub(in crate::forward) struct Http3Client<'a> {
     client: &'a Client,
     credit: &'a UploadCredit,
     uploading: Option<Uploading<'a>>,
+    /// The length that the request has announced for its body.
+    length: Option<u64>,
     message: Message,
     head_bytes: usize,
     /// Read and not parsed yet.
@@ -70,6 +73,7 @@ impl<'a> Http3Client<'a> {
             client,
             credit,
             uploading: None,
+            length: None,
             message: Message::default(),
             head_bytes,
             input: Bytes::new(),
@@ -92,6 +96,7 @@ impl<'a> Http3Client<'a> {
         if let Some(path) = head.raw_path {
             parts.extensions.insert(RawPath(path.into()));
         }
+        self.stream.set_priority(priority(&parts));
         self.is_head_only = parts.method == Method::HEAD;
         let length = parts.headers.get(CONTENT_LENGTH);
         // The end of the stream may come in a later packet, and endpoints reject a GET with a chunked body.
@@ -103,19 +108,32 @@ impl<'a> Http3Client<'a> {
         self.first_piece = first.await?;
         self.is_request_complete =
             matches!(&self.first_piece, Some(Piece::Last(data)) if data.is_empty());
-        if !self.has_input_ended {
-            let length = length.and_then(|it| it.to_str().ok()?.parse().ok());
-            self.uploading = Some(self.credit.begin(
-                length,
-                &self.stream.connection,
-                &self.client.socket.account(),
-            ));
-        }
         Ok(parts)
     }
 
     pub(in crate::forward) fn has_responded(&self) -> bool {
         self.has_responded
+    }
+
+    /// Discards the rest of a request that has its whole response, within the limits of HTTP/1. Chromium never shows the
+    /// response if it is told to stop sending.
+    pub(in crate::forward) async fn linger(&mut self, worker: &Worker) {
+        if !self.has_ended || self.is_request_complete {
+            return;
+        }
+        let timer = worker.timers.timer();
+        let mut allowance = linger::Allowance::new(worker);
+        while !self.is_request_complete && allowance.has_time(worker) {
+            timer.set(SILENCE);
+            let read = tokio::select! {
+                biased;
+                piece = poll_fn(|cx| self.poll_piece(READ_BYTES, cx)) => piece.ok(),
+                () = timer.expired() => None,
+            };
+            if !read.is_some_and(|piece| allowance.take(piece.payload().len())) {
+                return;
+            }
+        }
     }
 
     /// Ends the stream, or the connection if the error requires it.
@@ -201,6 +219,9 @@ impl Peer for Http3Client<'_> {
                 Failure::ClientGone
             })?,
         };
+        if let Some(uploading) = &mut self.uploading {
+            uploading.count_read(piece.payload().len(), &self.stream.connection);
+        }
         if piece.is_end() {
             (self.is_request_complete, self.uploading) = (true, None);
         }
@@ -216,7 +237,7 @@ impl Peer for Http3Client<'_> {
             // What is queued does not wait for the next turn.
             let _ = self.poll_flush(cx)?;
         }
-        turn.map(|it| it.map(|()| PIECE_BYTES).map_err(|Ended| Closed))
+        turn.map(|it| it.map(|most| most.min(PIECE_BYTES)).map_err(|Ended| Closed))
     }
 
     fn send(&mut self, piece: Piece) -> Result<(), Closed> {
@@ -229,6 +250,7 @@ impl Peer for Http3Client<'_> {
             rewrite::response_fields(trailers.fields(), &mut section);
             self.send_section(&section);
         } else if !piece.payload().is_empty() {
+            self.stream.count_sent(piece.payload().len());
             frames::write(DATA, piece.payload(), &mut self.stream.output);
         }
         Ok(())
@@ -291,6 +313,20 @@ impl ClientStream for Http3Client<'_> {
 
     fn is_request_complete(&self) -> bool {
         self.is_request_complete
+    }
+
+    fn expect_length(&mut self, length: u64) {
+        self.length = Some(length);
+    }
+
+    fn admitted(&mut self) {
+        if !self.has_input_ended {
+            let account = self.client.socket.account();
+            self.uploading = Some(
+                self.credit
+                    .begin(self.length, &self.stream.connection, account),
+            );
+        }
     }
 
     fn answer(&mut self, head: Response<()>, body: Bytes) {
