@@ -15,6 +15,7 @@ mod process;
 mod quic;
 mod registry;
 mod registry_api;
+mod reset_secrets;
 mod tickets;
 mod udp_sockets;
 mod upgrade;

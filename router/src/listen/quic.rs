@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::hmac;
 use quinn_proto::{ConnectionError, Incoming, ServerConfig, TransportConfig};
 
 use super::https::{charge_to_name, step};
@@ -16,7 +15,7 @@ use super::overload::{Throttle, make_room};
 use crate::forward::{self, Client, passthrough_route};
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::{Handshake, Listener};
-use crate::quic::{Datagrams, Driver, Endpoint};
+use crate::quic::{Datagrams, Driver, Endpoint, LossTolerantFactory, ResetSecrets};
 use crate::settings::ReloadableSettings;
 use crate::tls::{AcceptError, QuicHandshake};
 use crate::worker::{ClientSocket, Worker};
@@ -30,13 +29,13 @@ const UNIDIRECTIONAL_STREAMS: u32 = 8;
 pub(crate) async fn serve(
     socket: UdpSocket,
     number: u16,
-    reset_key: hmac::Key,
+    reset_secrets: Arc<dyn ResetSecrets>,
     worker: Rc<Worker>,
 ) -> io::Result<()> {
     let port = socket.local_addr()?.port();
     let tls = QuicHandshake::new(|_| None).config(&worker.snapshot().certificates);
     let base = ServerConfig::with_crypto(tls);
-    let endpoint = Rc::new(Endpoint::new(socket, number, reset_key, base.clone())?);
+    let endpoint = Rc::new(Endpoint::new(socket, number, reset_secrets, base.clone())?);
     worker.serves_http3.set(true);
     let (mut datagrams, mut attempts) = (Datagrams::default(), Vec::new());
     let (mut warnings, mut errors) = (Default::default(), Throttle::default());
@@ -167,9 +166,13 @@ fn transport(settings: &ReloadableSettings) -> TransportConfig {
         .client_idle
         .max(2 * forward::h3::PING_INTERVAL)
         + Duration::from_secs(10);
+    // quinn renews the client's streams only when more than an eighth of them have ended.
+    let streams = settings.limits.h2_streams;
+    let announced_streams = streams.saturating_add(streams / 7);
     let mut transport = TransportConfig::default();
     transport
-        .max_concurrent_bidi_streams(settings.limits.h2_streams.into())
+        .congestion_controller_factory(Arc::new(LossTolerantFactory))
+        .max_concurrent_bidi_streams(announced_streams.into())
         .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS.into())
         .max_idle_timeout(silence.try_into().ok())
         .stream_receive_window(forward::upload_credit::STREAM_BYTES.into())

@@ -13,6 +13,7 @@ use tokio::time::Sleep;
 
 use super::connection::{Connection, State};
 use super::endpoint::Endpoint;
+use super::reset::set_local_address;
 use super::stream::Stream;
 
 /// What a connection may send before the worker's other tasks run.
@@ -69,6 +70,7 @@ impl Driver {
             state.quic.handle_timeout(now);
         }
         while let Some(event) = state.quic.poll_endpoint_events() {
+            set_local_address(state.quic.local_ip());
             // `drop` reports the end, so that no other connection gets the handle before.
             if !event.is_drained()
                 && let Some(event) = self

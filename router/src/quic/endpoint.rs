@@ -4,9 +4,8 @@ use std::cell::RefCell;
 use std::io::{self, IoSliceMut};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use aws_lc_rs::hmac;
 use bytes::BytesMut;
 use hashbrown::HashMap;
 use quinn_proto::{
@@ -18,6 +17,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use super::connection::Connection;
+use super::reset::{ResetKey, ResetSecrets, set_local_address};
 use super::steering::Ids;
 
 /// Reads in one system call.
@@ -25,6 +25,8 @@ const BATCH: usize = 16;
 /// The kernel joins one sender's datagrams up to this size (GRO).
 const READ_BYTES: usize = 64 << 10;
 const QUIC_V1: u32 = 1;
+/// After a crash all clients need a reset at once. A reset is smaller than the packet that causes it, so it amplifies nothing.
+const MIN_RESET_INTERVAL: Duration = Duration::ZERO;
 
 pub(crate) struct Endpoint {
     socket: UdpSocket,
@@ -50,13 +52,22 @@ impl Endpoint {
     pub(crate) fn new(
         socket: std::net::UdpSocket,
         number: u16,
-        reset_key: hmac::Key,
+        reset_secrets: Arc<dyn ResetSecrets>,
         server: ServerConfig,
     ) -> io::Result<Self> {
         let options = UdpSocketState::new((&socket).into())?;
-        let mut config = EndpointConfig::new(Arc::new(reset_key));
+        let mut config = EndpointConfig::new(Arc::new(ResetKey {
+            secrets: Arc::clone(&reset_secrets),
+            port: socket.local_addr()?.port(),
+        }));
         config
-            .cid_generator(move || Box::new(Ids(number)))
+            .cid_generator(move || {
+                Box::new(Ids {
+                    socket_number: number,
+                    reset_secrets: Arc::clone(&reset_secrets),
+                })
+            })
+            .min_reset_interval(MIN_RESET_INTERVAL)
             .supported_versions(vec![QUIC_V1]);
         let quic = quinn_proto::Endpoint::new(
             config.into(),
@@ -111,6 +122,7 @@ impl Endpoint {
             .ecn
             .and_then(|it| quinn_proto::EcnCodepoint::from_bits(it as u8));
         let mut packet = Vec::new();
+        set_local_address(source.dst_ip);
         let event = self.quic.borrow_mut().handle(
             now,
             source.addr,
@@ -153,6 +165,7 @@ impl Endpoint {
         config: ServerConfig,
     ) -> Result<(ConnectionHandle, Rc<Connection>), ConnectionError> {
         let mut packet = Vec::new();
+        set_local_address(attempt.local_ip());
         let accepted = self.quic.borrow_mut().accept(
             attempt,
             Instant::now(),

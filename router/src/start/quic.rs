@@ -9,19 +9,24 @@ use std::time::Duration;
 use config::router::RouterConfig;
 use tokio::runtime::LocalRuntime;
 
-use super::udp_sockets::{ResetSecret, UdpSockets};
+use super::reset_secrets::RouterResetSecrets;
+use super::udp_sockets::UdpSockets;
 use crate::listen;
+use crate::quic::ResetSecrets;
+use crate::tls::SharedTickets;
 use crate::worker::Worker;
 
 /// Between attempts to bind a port that is in use.
 const RETRY: Duration = Duration::from_secs(1);
+/// Between two checks for earlier processes that have exited.
+const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(super) struct Quic {
     addresses: Vec<SocketAddr>,
     workers: usize,
     sockets: Arc<UdpSockets>,
-    secret: ResetSecret,
+    reset_secrets: Arc<dyn ResetSecrets>,
 }
 
 impl Quic {
@@ -30,6 +35,7 @@ impl Quic {
         config: &RouterConfig,
         workers: usize,
         sockets: &Arc<UdpSockets>,
+        tickets: Option<SharedTickets>,
     ) -> Result<Option<Self>, (SocketAddr, io::Error)> {
         if !config.https.http3 {
             return Ok(None);
@@ -46,7 +52,7 @@ impl Quic {
             addresses: config.https.addresses.clone(),
             workers,
             sockets: Arc::clone(sockets),
-            secret: ResetSecret::load(config.state()),
+            reset_secrets: Arc::new(RouterResetSecrets::load(config.state(), tickets)),
         }))
     }
 
@@ -54,18 +60,29 @@ impl Quic {
         for &address in &self.addresses {
             runtime.spawn_local(self.clone().serve(address, Rc::clone(worker), index));
         }
+        if index == 0 {
+            runtime.spawn_local(adopt_orphans(Arc::clone(&self.sockets)));
+        }
     }
 
     async fn serve(self, address: SocketAddr, worker: Rc<Worker>, index: usize) {
         while !worker.is_draining() {
             if let Ok((socket, number)) = self.sockets.of_worker(address, index, self.workers) {
-                let served =
-                    listen::serve_quic(socket, number, self.secret.key(address), worker).await;
+                let served = listen::serve_quic(socket, number, self.reset_secrets, worker).await;
                 return served.unwrap_or_else(
                     |error| tracing::error!(%address, %error, "cannot serve HTTP/3"),
                 );
             }
             tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+async fn adopt_orphans(sockets: Arc<UdpSockets>) {
+    loop {
+        tokio::time::sleep(ORPHAN_CHECK_INTERVAL).await;
+        if let Err(error) = sockets.adopt_orphans() {
+            tracing::warn!(%error, "cannot take the packets of an exited router: its HTTP/3 clients wait for their timeout");
         }
     }
 }

@@ -6,22 +6,24 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use aws_lc_rs::hmac;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::process::Process;
 use crate::quic::steering;
-use crate::system::state_files::write_private;
 
 /// What a socket asks for. `net.core.rmem_max` and `wmem_max` cap it.
 const BUFFER_BYTES: usize = 4 << 20;
 
-/// Each address has its sockets in the order in which they were bound.
 #[derive(Default)]
-pub(super) struct UdpSockets(Mutex<BTreeMap<SocketAddr, Vec<Member>>>);
+pub(super) struct UdpSockets {
+    /// Each address has its sockets in the order in which they were bound.
+    groups: Mutex<BTreeMap<SocketAddr, Vec<Member>>>,
+    /// A successor has the sockets, and only it may steer their packets. This changes only while `groups` is locked.
+    is_handed_over: AtomicBool,
+}
 
 struct Member {
     socket: UdpSocket,
@@ -30,7 +32,7 @@ struct Member {
 }
 
 impl UdpSockets {
-    /// Takes what [`Self::all`] returned in the previous process.
+    /// Takes what [`Self::hand_over`] returned in the previous process.
     pub(super) fn inherit(&self, sockets: Vec<(UdpSocket, Option<Process>)>) -> io::Result<()> {
         for (socket, owner) in sockets {
             let address = socket.local_addr()?;
@@ -43,9 +45,10 @@ impl UdpSockets {
         Ok(())
     }
 
-    /// Duplicates of all sockets, with their owners.
-    pub(super) fn all(&self) -> io::Result<Vec<(UdpSocket, Option<Process>)>> {
+    /// Duplicates of all sockets for a successor, with their owners.
+    pub(super) fn hand_over(&self) -> io::Result<Vec<(UdpSocket, Option<Process>)>> {
         let groups = self.lock();
+        self.is_handed_over.store(true, Relaxed);
         groups
             .values()
             .flatten()
@@ -64,7 +67,7 @@ impl UdpSockets {
         let group = groups.entry(address).or_default();
         if ours(group).len() < count {
             extend(group, address, count)?;
-            steering::attach(&group[0].socket, &ours(group))?;
+            steer(group)?;
         }
         let number = ours(group)[worker];
         Ok((group[usize::from(number)].socket.try_clone()?, number))
@@ -73,8 +76,26 @@ impl UdpSockets {
     /// Directs new connections to this process again, after a failed upgrade.
     pub(super) fn reclaim(&self) -> io::Result<()> {
         let groups = self.lock();
-        let mut groups = groups.values().filter(|it| !ours(it).is_empty());
-        groups.try_for_each(|group| steering::attach(&group[0].socket, &ours(group)))
+        self.is_handed_over.store(false, Relaxed);
+        groups.values().try_for_each(|group| steer(group))
+    }
+
+    /// Takes the packets of earlier processes that have exited since the last call. A client that missed the close of its
+    /// connection would otherwise wait for its timeout.
+    pub(super) fn adopt_orphans(&self) -> io::Result<()> {
+        let mut groups = self.lock();
+        if self.is_handed_over.load(Relaxed) {
+            return Ok(());
+        }
+        for group in groups.values_mut() {
+            let others = group.iter_mut().filter(|member| !member.is_ours);
+            let exited =
+                others.filter_map(|member| member.owner.take_if(|owner| !owner.is_running()));
+            if exited.count() > 0 {
+                steer(group)?;
+            }
+        }
+        Ok(())
     }
 
     /// Closes inherited sockets whose address no longer has HTTP/3.
@@ -84,7 +105,7 @@ impl UdpSockets {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Vec<Member>>> {
         // The map is consistent after every statement.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -94,6 +115,22 @@ fn ours(group: &[Member]) -> Vec<u16> {
         .filter(|(_, it)| it.is_ours)
         .map(|(number, _)| number)
         .collect()
+}
+
+/// Directs new connections, and the packets of sockets without an owner, to this process if it has a socket in the group.
+fn steer(group: &[Member]) -> io::Result<()> {
+    let accepting = ours(group);
+    if accepting.is_empty() {
+        return Ok(());
+    }
+    let orphaned = (0..)
+        .zip(group)
+        .filter(|(_, it)| !it.is_ours && it.owner.is_none());
+    steering::attach(
+        &group[0].socket,
+        &accepting,
+        &Vec::from_iter(orphaned.map(|(number, _)| number)),
+    )
 }
 
 fn extend(group: &mut Vec<Member>, address: SocketAddr, count: usize) -> io::Result<()> {
@@ -132,44 +169,4 @@ fn bind(address: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     socket.set_send_buffer_size(BUFFER_BYTES)?;
     socket.bind(&address.into())?;
     Ok(socket.into())
-}
-
-/// The secret behind stateless resets. It is stored, so that after a crash clients learn at once that their connections are gone.
-#[derive(Clone)]
-pub(super) struct ResetSecret(hmac::Key);
-
-impl ResetSecret {
-    pub(super) fn load(state: &Path) -> Self {
-        let file = state.join("quic-reset.key");
-        let stored = std::fs::read(&file)
-            .ok()
-            .and_then(|it| <[u8; 32]>::try_from(it).ok());
-        let secret = stored.unwrap_or_else(|| {
-            let mut secret = [0; 32];
-            aws_lc_rs::rand::fill(&mut secret).expect("AWS-LC aborts without random numbers");
-            if let Err(error) = write_private(&file, &secret) {
-                tracing::warn!(file = %file.display(), %error, "cannot store the key for QUIC resets: after a crash, HTTP/3 clients wait for their timeout");
-            }
-            secret
-        });
-        Self(hmac::Key::new(hmac::HMAC_SHA256, &secret))
-    }
-
-    /// With one key for all addresses, one of them would reveal the tokens that reset another's connections (RFC 9000, section 21.11).
-    pub(super) fn key(&self, address: SocketAddr) -> hmac::Key {
-        let derived = hmac::sign(&self.0, address.to_string().as_bytes());
-        hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_reset_secret_of_the_first_start_is_kept() {
-        let parent = tempfile::tempdir().unwrap();
-        let sign = || hmac::sign(&ResetSecret::load(&parent.path().join("state")).0, b"");
-        assert_eq!(sign().as_ref(), sign().as_ref());
-    }
 }

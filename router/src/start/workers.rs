@@ -156,7 +156,8 @@ pub(super) fn start(
             }
         }
     }
-    let quic = Quic::bind(config, count, &listeners.udp)
+    let tickets = published.load().certificates.shared_tickets().cloned();
+    let quic = Quic::bind(config, count, &listeners.udp, tickets)
         .map_err(|(address, error)| StartError::Listen { address, error })?;
     let (drain, orders) = watch::channel(None);
     let heartbeats: Vec<_> = (0..count).map(|_| Heartbeat::default()).collect();

@@ -105,6 +105,13 @@ impl SharedTickets {
         Some(current.epoch)
     }
 
+    /// The secret of an epoch that is in force. Another use must derive its key under a label of its own.
+    pub(crate) fn secret(&self, is_wanted: impl Fn(u64) -> bool) -> Option<[u8; 32]> {
+        let state = self.state();
+        let mut epochs = state.secrets.as_ref()?.epochs.iter();
+        epochs.find(|it| is_wanted(it.epoch))?.bytes()
+    }
+
     /// What makes and opens tickets of sessions under a policy. It follows every later
     /// [`SharedTickets::install`].
     pub(super) fn ticketer(&self, policy: TlsPolicy) -> Arc<dyn ProducesTickets> {

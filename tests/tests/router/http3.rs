@@ -249,6 +249,53 @@ fn after_a_crash_clients_are_reset_at_once() {
 }
 
 #[test]
+fn clients_of_an_earlier_process_that_has_died_are_reset() {
+    let (mut edge, _backend) = edge("h3-orphans");
+    edge.more = "timeouts: {upgrade_drain: 5m}\n".to_owned();
+    let mut router = Upgradable::start(&edge).unwrap();
+    run(async {
+        let mut events = Events::open(&edge).await?;
+        router.upgrade()?;
+        events.continues().await?;
+        router.first.process.crash();
+        // The client has got a GOAWAY and sends no request any more. This stream has a reserved type.
+        let mut stream = events.quic().connection.open_uni().await?;
+        stream.write_all(&[0x21; 100]).await?;
+        assert_eq!(
+            events.quic().connection.closed().await,
+            ConnectionError::Reset
+        );
+        Ok(())
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_refused_upload_may_be_sent_to_its_end() {
+    let (mut edge, _backend) = edge("h3-refused");
+    edge.more = "limits: {max_body_size: 1KiB}\n".to_owned();
+    let _router = edge.start().unwrap();
+    // POST https://HOST/ with Content-Length: 2097152, and the start of a DATA frame of that size.
+    let fields = [
+        &b"\0\0\xd4\xd7\xc1\x50"[..],
+        &[HOST.len() as u8],
+        HOST.as_bytes(),
+        b"\x54\x072097152",
+    ]
+    .concat();
+    let start = [&[1, fields.len() as u8][..], &fields, b"\0\x80\x20\0\0"].concat();
+    run(async {
+        let quic = connect(&edge, HOST).await?;
+        let (mut output, mut input) = quic.connection.open_bi().await?;
+        output.write_all(&start).await?;
+        input.read_to_end(4096).await?;
+        output.write_all(&vec![0; 2 << 20]).await?;
+        Ok(output.finish()?)
+    })
+    .unwrap();
+}
+
+#[test]
 fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
     let (mut edge, _backend) = edge("h3-idle");
     edge.more = "timeouts: {client_idle: 1s}\n".to_owned();

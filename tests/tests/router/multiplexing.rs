@@ -5,7 +5,7 @@ use std::io::Read as _;
 use harness::clients::any::{Trailers, Version, body};
 use harness::clients::blocking::uploader;
 use harness::edge::HOST;
-use harness::servers::backend::{Backend, OK};
+use harness::servers::backend::{Backend, Conversation, OK};
 use harness::wait;
 use http::Request;
 
@@ -17,6 +17,9 @@ for_multiplexed_protocols! {
     the_fields_of_a_stream_become_those_of_http_1,
     an_authority_with_an_empty_port_is_routed_as_without,
     a_length_that_lies_is_refused,
+    an_empty_post_gets_a_length,
+    uploads_that_wait_for_their_endpoint_hold_up_no_other_request,
+    the_last_free_stream_can_be_used_again_and_again,
 }
 
 fn streams_do_not_wait_for_each_other(version: Version) {
@@ -173,5 +176,72 @@ fn a_length_that_lies_is_refused(version: Version) {
             .unwrap_or_default();
         assert!(body < 9, "{text}");
         assert!(!text.contains("\r\nGET"), "{text}");
+    }
+}
+
+fn an_empty_post_gets_a_length(version: Version) {
+    let edge = edge_for_all("streams-empty");
+    let backend = Backend::answering(edge.port(9001), OK).unwrap();
+    let _router = edge.start().unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
+    for method in ["GET", "POST", "PUT", "PATCH"] {
+        let request = Request::builder().method(method).uri(url("/"));
+        assert_eq!(
+            client
+                .exchange(request.body(body("")).unwrap())
+                .unwrap()
+                .status(),
+            200
+        );
+    }
+    // HTTP/3's end of the stream may come in a later packet than the head.
+    let framed =
+        backend.count("Content-Length: 0\r\n") + backend.count("Transfer-Encoding: chunked\r\n");
+    assert_eq!(framed, 3, "{}", backend.text());
+}
+
+/// Responds to `/fast`, and neither reads nor responds to anything else.
+fn only_fast(conversation: &mut Conversation) -> std::io::Result<()> {
+    while let Some(head) = conversation.head()? {
+        if !head.starts_with(b"GET /fast") {
+            std::thread::sleep(2 * wait::PATIENCE);
+        }
+        conversation.send(OK)?;
+    }
+    Ok(())
+}
+
+fn uploads_that_wait_for_their_endpoint_hold_up_no_other_request(version: Version) {
+    let edge = edge_for_all("streams-waiting");
+    let backend = Backend::start(edge.port(9001), only_fast).unwrap();
+    let _router = edge.start().unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
+    let upload = || {
+        Request::put(url("/upload"))
+            .body(body(vec![0; 4 << 20]))
+            .unwrap()
+    };
+    let _uploads = [(); 4].map(|()| client.start(upload()).unwrap());
+    wait::until_true("the uploads", || backend.count("PUT /upload") == 4).unwrap();
+    for round in 0..100 {
+        let mut request = get("/fast");
+        let padding = format!("{round}{}", "#".repeat(7000));
+        request
+            .headers_mut()
+            .insert("x-padding", padding.parse().unwrap());
+        assert_eq!(client.exchange(request).unwrap().status(), 200);
+    }
+}
+
+fn the_last_free_stream_can_be_used_again_and_again(version: Version) {
+    let mut edge = edge_for_all("streams-last");
+    edge.more = "limits: {h2_streams: 32}\n".to_owned();
+    let backend = Backend::start(edge.port(9001), only_fast).unwrap();
+    let _router = edge.start().unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
+    let _watches = [(); 31].map(|()| client.start(get("/watch")).unwrap());
+    wait::until_true("the watches", || backend.count("GET /watch") == 31).unwrap();
+    for _ in 0..20 {
+        assert_eq!(client.exchange(get("/fast")).unwrap().status(), 200);
     }
 }

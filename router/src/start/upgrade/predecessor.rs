@@ -77,7 +77,7 @@ impl Upgrader {
     fn hand_over(&self, attempt: &mut Attempt<'_>) -> anyhow::Result<Upgraded> {
         let (pid, version, takes_udp) = attempt.greet()?;
         let udp = if takes_udp {
-            self.listeners.udp.all()?
+            self.listeners.udp.hand_over()?
         } else {
             Vec::new()
         };
