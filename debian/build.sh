@@ -29,6 +29,7 @@ cp "$programs/provisioner-agent" "$source/bin"
 for unit in "$root"/router/systemd/*.service "$root"/nodeguard/systemd/*.service "$root"/provisioner/systemd/*.service; do
     sed 's,/usr/local/bin/,/usr/bin/,' "$unit" >"$source/units/${unit##*/}"
 done
+cp "$root/router/systemd/gatehouse-router.modules.conf" "$source/units/gatehouse-router.conf"
 cp "$root/router/systemd/gatehouse.sysusers.conf" "$source/debian/gatehouse-router.sysusers"
 cp "$root/provisioner/systemd/gatehouse-broker.sysusers.conf" "$source/debian/gatehouse-provisioner.sysusers"
 cp "$root/LICENSE" "$source/debian/copyright"

@@ -14,7 +14,7 @@ mod refused_names;
 pub(crate) use https::serve as serve_https;
 pub(crate) use ipv6::fit_to_host;
 pub use listener::Neighbours;
-pub(crate) use listener::{bind, probe_clients, serve};
+pub(crate) use listener::{bind, prefer_bbr, probe_clients, serve};
 pub(crate) use port::serve as serve_port;
 pub(crate) use postgres::serve as serve_postgres;
 pub(crate) use proxied::skip_header as skip_proxy_header;

@@ -144,16 +144,27 @@ async fn serve(router: TcpStream, acceptor: TlsAcceptor, worker: IpAddr) -> Resu
     let destination =
         Destination::parse(name).with_context(|| format!("{name:?} names no NodePort"))?;
     let address = SocketAddr::new(worker, destination.node_port);
-    let mut service = connect(address)
-        .await
-        .with_context(|| format!("connect to {address}"))?;
+    let connected = connect(address).await;
+    if connected.is_err() {
+        // After a reset without any data, the router sends its client to another worker.
+        reset_on_close(router.get_ref().0, true)?;
+    }
+    let mut service = connected.with_context(|| format!("connect to {address}"))?;
+    // Neither side may take a failure for an ordinary end: the Service gets a reset, and the router no close_notify.
+    reset_on_close(&service, true)?;
     if destination.proxy_protocol {
         service.write_all(&header).await?;
     }
-    // A reset is an ordinary end of a session.
-    let _ =
+    let copied =
         copy_bidirectional_with_sizes(&mut router, &mut service, BUFFER_BYTES, BUFFER_BYTES).await;
+    if copied.is_ok() {
+        reset_on_close(&service, false)?;
+    }
     Ok(())
+}
+
+fn reset_on_close(stream: &TcpStream, resets: bool) -> std::io::Result<()> {
+    SockRef::from(stream).set_linger(resets.then_some(Duration::ZERO))
 }
 
 /// The router's PROXY protocol version 2 header. `None` for a health check, which must not reach the Service: MySQL blocks a

@@ -2,11 +2,15 @@
 //!
 //! tokio-rustls makes a system call for every write. Here a write only encrypts, and the records
 //! leave together on a flush or when the batch is full: a 64 KiB response takes one system call.
+//!
+//! A client can decrypt only whole records, and a full one exceeds TCP's initial congestion window. So records are small while
+//! that window is: at the start of a connection, and after a pause.
 
 use std::io::{self, IoSlice, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use smallvec::SmallVec;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
@@ -16,6 +20,9 @@ use crate::worker::{ClientSocket, MOST_BYTES, READ_BYTES};
 /// The most ciphertext that waits for a client: one read of a body, and the head before it.
 const BATCH_BYTES: usize = MOST_BYTES + READ_BYTES;
 
+/// Three of these fit into the initial congestion window.
+const SMALL_RECORD_BYTES: usize = 4 << 10;
+
 /// A TLS stream whose writes wait for a flush.
 pub(crate) struct Batched(TlsStream<ClientSocket>);
 
@@ -23,6 +30,37 @@ impl Batched {
     pub(crate) fn new(mut stream: TlsStream<ClientSocket>) -> Self {
         stream.get_mut().1.set_buffer_limit(Some(BATCH_BYTES));
         Self(stream)
+    }
+
+    /// Returns how much the batch has taken.
+    #[inline]
+    fn encrypt(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+        let (socket, session) = self.0.get_mut();
+        let offered: usize = bufs.iter().map(|buf| buf.len()).sum();
+        if offered <= SMALL_RECORD_BYTES || !socket.is_window_small() {
+            return session.writer().write_vectored(bufs);
+        }
+        let mut written = 0;
+        let mut record = SmallVec::<[IoSlice<'_>; 4]>::new();
+        let mut record_bytes = 0;
+        for mut rest in bufs.iter().map(|buf| &**buf) {
+            while !rest.is_empty() {
+                let part;
+                (part, rest) = rest.split_at(rest.len().min(SMALL_RECORD_BYTES - record_bytes));
+                record.push(IoSlice::new(part));
+                record_bytes += part.len();
+                if record_bytes == SMALL_RECORD_BYTES || written + record_bytes == offered {
+                    let taken = session.writer().write_vectored(&record)?;
+                    written += taken;
+                    if taken < record_bytes {
+                        return Ok(written);
+                    }
+                    record.clear();
+                    record_bytes = 0;
+                }
+            }
+        }
+        Ok(written)
     }
 }
 
@@ -44,12 +82,12 @@ impl AsyncWrite for Batched {
         // A task that its timer wakes must not refill a full batch before that has left: the timers of many slow downloads
         // fire in one tick, and their work would add up to a pause for every other client.
         if !self.0.get_ref().0.is_batch_full() {
-            written = self.0.get_mut().1.writer().write_vectored(bufs)?;
+            written = self.encrypt(bufs)?;
         }
         if written == 0 {
             self.0.get_ref().0.set_batch_full(true);
             ready!(self.as_mut().poll_flush(cx))?;
-            written = self.0.get_mut().1.writer().write_vectored(bufs)?;
+            written = self.encrypt(bufs)?;
         }
         self.0.get_ref().0.count_encrypted(written);
         fairness::charge(written, cx);

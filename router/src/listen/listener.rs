@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::rc::Rc;
+use std::sync::Once;
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -108,6 +109,16 @@ pub(crate) fn probe_clients(listener: &StdListener, after: Duration) -> io::Resu
     let interval = (after / 3).max(Duration::from_secs(1));
     let keepalive = TcpKeepalive::new().with_time(after).with_interval(interval);
     SockRef::from(listener).set_tcp_keepalive(&keepalive.with_retries(3))
+}
+
+/// Selects BBR for every connection that `listener` accepts. CUBIC, the usual default, uses a small part of a line with random loss.
+pub(crate) fn prefer_bbr(listener: &StdListener) {
+    static WARNING: Once = Once::new();
+    if let Err(error) = SockRef::from(listener).set_tcp_congestion(b"bbr") {
+        WARNING.call_once(|| {
+            tracing::warn!(%error, "cannot use BBR, so downloads on lossy lines are slower: run `modprobe tcp_bbr`, and then `router upgrade`");
+        });
+    }
 }
 
 /// Accepts until the future is dropped, and hands every connection to `handle`.

@@ -209,6 +209,7 @@ fn listen_on(
         for socket in &sockets {
             listen::probe_clients(socket, config.timeouts.client_keepalive)?;
             buffers::limit_unsent(socket)?;
+            listen::prefer_bbr(socket);
             socket2::SockRef::from(socket).set_tcp_nodelay(true)?;
         }
         Ok(sockets)

@@ -18,6 +18,11 @@ use crate::timers::Timer;
 /// What a closed socket may leave in the kernel, where no tenant pays for it.
 pub(super) const MAX_ORPHANED: usize = 16 * 1024;
 
+/// The bytes after which TCP's congestion window has outgrown a full TLS record.
+const WARM_UP_BYTES: u32 = 64 << 10;
+/// The milliseconds without output after which the kernel may have reset that window.
+const COOL_DOWN: u32 = 1_000;
+
 /// A client's connection. Clones are the same connection.
 #[derive(Clone)]
 pub(crate) struct ClientSocket(Rc<State>);
@@ -32,6 +37,9 @@ struct State {
     expects_input: Cell<bool>,
     /// Bytes written.
     sent: Cell<u64>,
+    /// The low bits of the worker's clock at the last write, and the bytes written since the last pause.
+    sent_at: Cell<u32>,
+    sent_since_pause: Cell<u32>,
     /// Bytes that wait in TLS.
     encrypted: Cell<usize>,
     framed: Cell<usize>,
@@ -65,6 +73,8 @@ impl ClientSocket {
             is_closing: Cell::new(false),
             expects_input: Cell::new(false),
             sent: Cell::new(0),
+            sent_at: Cell::new(0),
+            sent_since_pause: Cell::new(0),
             encrypted: Cell::new(0),
             framed: Cell::new(0),
             exempt: Cell::new(0),
@@ -174,9 +184,30 @@ impl ClientSocket {
     /// Whoever writes to [`Self::tcp`] directly must call this.
     pub(crate) fn count_sent(&self, bytes: u64) {
         self.0.sent.update(|it| it + bytes);
+        let recent_bytes = self
+            .bytes_since_pause()
+            .saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
+        self.0.sent_since_pause.set(recent_bytes);
+        self.0.sent_at.set(self.0.timer.now() as u32);
         self.0
             .encrypted
             .update(|it| it.saturating_sub(bytes as usize));
+    }
+
+    /// Whether the connection is new or has paused, so that the client may get little in the next round trip.
+    #[inline]
+    pub(crate) fn is_window_small(&self) -> bool {
+        self.bytes_since_pause() as usize + self.0.encrypted.get() < WARM_UP_BYTES as usize
+    }
+
+    #[inline]
+    fn bytes_since_pause(&self) -> u32 {
+        let silence = (self.0.timer.now() as u32).wrapping_sub(self.0.sent_at.get());
+        if silence < COOL_DOWN {
+            self.0.sent_since_pause.get()
+        } else {
+            0
+        }
     }
 
     /// Whether closing it now would leave too much in the kernel. Takes no system call after a short response.

@@ -31,6 +31,7 @@ mod multiplexing;
 mod no_ipv6;
 mod passthrough;
 mod pooling;
+mod priorities;
 mod redirect;
 mod refusals;
 mod relay_failures;

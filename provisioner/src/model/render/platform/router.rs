@@ -49,6 +49,10 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
         ),
         secret(OPERATORS, operators, ROUTER_USER),
         secret(ACME_KEY, acme_keys, ROUTER_USER),
+        live(
+            "/etc/modules-load.d/gatehouse-router.conf",
+            include_str!("../../../../../router/systemd/gatehouse-router.modules.conf"),
+        ),
         unit_file(
             ROUTER_UNIT,
             unit::ours(include_str!(
@@ -64,6 +68,10 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
         files,
         prunes: Some("/etc/gatehouse/files/router"),
         commands: vec![
+            // A router without the module logs a warning, and works.
+            ["sh", "-c", "modprobe tcp_bbr || true"]
+                .map(str::to_owned)
+                .into(),
             ["sh", "-c", upgrade, ROUTER_UNIT, &layout::program("router")]
                 .map(str::to_owned)
                 .into(),
