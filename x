@@ -73,12 +73,12 @@ Tests and checks:
                       ./x test router tls::
                       ./x test guard --repeat 10 friends::     --repeat works in every tier
 
-  test long [NAME... | --oldest MINUTES | --changed REV] [--list] [--release]
+  test long [NAME... | --oldest MINUTES | --changed REV] [--list] [--prepare] [--release]
                   Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
                   third-party checkers. A run on committed files records each result in tests/tests/long/scenarios.txt.
                   --oldest selects the most outdated scenarios that fit into MINUTES, not counting the build.
                   --changed selects those that have not passed at REV or later, and all if files are uncommitted.
-                  --list only prints the selected names.
+                  --list only prints the selected names. --prepare only builds and downloads what they need.
                   --release tests the release build of the four binaries. CI runs day::short.
 
   test long --status

@@ -10,7 +10,7 @@ WIREGUARD=wireguard-go:wireguard-go
 tier() {
     [ "${1-}" != fresh ] || { shift; fresh "$@"; return; }
     [ "${1-}" != osb ] || { shift; osb "$@"; return; }
-    which='' names='' repeat='' selection='' list='' optimized=''
+    which='' names='' repeat='' selection='' list='' optimized='' prepare_only=''
     while [ $# -gt 0 ]; do
         case $1 in
             --repeat | --changed | --oldest) [ -n "${2-}" ] || wrong "test: $1 needs a value" ;;
@@ -30,6 +30,7 @@ tier() {
             --status) ;;
             --list) list=yes ;;
             --release) optimized=yes ;;
+            --prepare) prepare_only=yes ;;
             --help | -h) help && exit ;;
             -*) wrong "test: unknown option $1" ;;
             *[!A-Za-z0-9_:]*) wrong "test: '$1' is not part of a test's name; filters are plain text" ;;
@@ -38,8 +39,9 @@ tier() {
         shift
     done
     [ -z "$selection" ] || [ "$which$names" = long ] || wrong "test: $selection works only with the long tier, without names"
-    [ "$selection" != --status ] || [ -z "$repeat$list$optimized" ] || wrong 'test: --status takes no other option'
+    [ "$selection" != --status ] || [ -z "$repeat$list$optimized$prepare_only" ] || wrong 'test: --status takes no other option'
     [ -z "$optimized" ] || [ "$which" = long ] || wrong 'test: --release works only with the long tier'
+    [ -z "$prepare_only" ] || [ "$which" = long ] || wrong 'test: --prepare works only with the long tier'
     case $which in
         long) long_tier ;;
         drills) drills_tier ;;
@@ -129,6 +131,7 @@ long_tier() {
     tested_commit=$(commit_under_test)
     prepare "rustfmt nextest $(scenario_needs $names)" --bins --examples --test long
     [ -z "$optimized" ] || use_release_build
+    [ -z "$prepare_only" ] || return 0
     # An edit during the build may be part of the binaries.
     [ "$(commit_under_test)" = "$tested_commit" ] || tested_commit=
     # These two are not modules of the binary `long`.
