@@ -292,6 +292,10 @@ impl Options {
             let what = "the platform's bundle is too old to disable a host that misses this change, and that host would accept the old logins: keep it off the network until `apply` includes it";
             problems.push(Code::Broker.at("--without", false, what));
         }
+        if self.rotate.contains(&Secret::Cas) {
+            let what = "new client CAs replace their ingress pods twice, so WebSockets and other long connections must reconnect";
+            problems.push(Code::Router.at("clusters", false, what));
+        }
         if self.rotate.contains(&Secret::Cas) || !record.rotation.ca_stages.is_empty() {
             let routers = source.spec.routers.iter();
             for router in routers.filter(|host| self.without.contains(&host.name)) {

@@ -21,17 +21,20 @@ const OPERATIONS: &[(&str, Operation)] = &[
     release::FLEET_UPGRADE,
     ("edge-1 is destroyed", |day| lose(day, "edge-1", "edge-4")),
     ("edge-2 is destroyed", |day| lose(day, "edge-2", "edge-5")),
-    ("every secret is replaced", rotate),
-    ("edge-3 and edge-4 are destroyed", lose_quorum),
 ];
+const ROTATION: (&str, Operation) = ("every secret is replaced", rotate);
+const QUORUM_LOSS: (&str, Operation) = ("edge-3 and edge-4 are destroyed", lose_quorum);
 
 /// Three of a kind that keeps its connection use one router each.
 const CLIENTS: &[Client] = &[
-    Client::new("mobile-post", ACME, MOBILE, web::post).times(3),
     Client::new("websocket", ACME, OFFICE, web::websocket).times(3),
+    Client::new("mobile-post", ACME, MOBILE, web::post).times(3),
     Client::new("login", ACME, OFFICE, web::log_in),
     Client::new("grpc-call", ACME, OFFICE, web::grpc_call),
 ];
+
+/// New client CAs replace the ingress pods, which ends WebSockets.
+const CLIENTS_WITHOUT_WEBSOCKETS: &[Client] = CLIENTS.split_at(1).1;
 
 const EDGE: [&str; 3] = ["edge-1", "edge-2", "edge-3"];
 /// A released host is quarantined, so each order needs another.
@@ -48,8 +51,11 @@ fn only_requests_in_flight_on_a_destroyed_host_fail() {
     let shops = vec![Shop::open(&name, owner, 1).unwrap()];
     let mut day = Day::start(platform, bundle, office, shops, ACME).unwrap();
     day.audited_hosts = None;
-    day.run(&mut Checks::default(), CLIENTS, OPERATIONS);
-    forget_and_adopt(&day).unwrap();
+    let mut checks = Checks::default();
+    day.run(&mut checks, CLIENTS, OPERATIONS);
+    day.run(&mut checks, CLIENTS_WITHOUT_WEBSOCKETS, &[ROTATION]);
+    day.run(&mut checks, CLIENTS, &[QUORUM_LOSS]);
+    checks.run(|| forget_and_adopt(&day).unwrap());
     day.platform.run_on_cluster("acme", &["verify"]).unwrap();
 }
 
