@@ -166,7 +166,7 @@ fn transport(settings: &ReloadableSettings) -> TransportConfig {
         .client_idle
         .max(2 * forward::h3::PING_INTERVAL)
         + Duration::from_secs(10);
-    // quinn renews the client's streams only when more than an eighth of them have ended.
+    // quinn sends MAX_STREAMS only when more than an eighth of the client's streams have ended.
     let streams = settings.limits.h2_streams;
     let announced_streams = streams.saturating_add(streams / 7);
     let mut transport = TransportConfig::default();

@@ -116,7 +116,7 @@ impl<'a> Http3Client<'a> {
     }
 
     /// Discards the rest of a request that has its whole response, within the limits of HTTP/1. Chromium never shows the
-    /// response if it is told to stop sending.
+    /// response if it receives STOP_SENDING.
     pub(in crate::forward) async fn linger(&mut self, worker: &Worker) {
         if !self.has_ended || self.is_request_complete {
             return;
