@@ -172,8 +172,14 @@ impl Session<'_> {
         }
         worker.metrics.passthrough_open.increment();
         let _open = CountedOpen(worker);
+        let may_be_silent = client.start == Start::Port;
         // Boxed: an open connection does not need the room.
-        let (mut lease, reply) = Box::pin(transfer.while_starting(self.open(client, log))).await?;
+        let opening = Box::pin(self.open(client, log));
+        let (mut lease, reply) = if may_be_silent {
+            Box::pin(transfer.while_starting(opening)).await?
+        } else {
+            opening.await?
+        };
         let _listed = matches!(client.start, Start::Postgres { .. }).then(|| {
             postgres_clients::Session::list(
                 client.peer.ip(),
@@ -184,7 +190,7 @@ impl Session<'_> {
         });
         log.responded(RELAYED);
         log.transferred(worker, std::mem::take(&mut client.hello).len() as u64, 0);
-        if client.start == Start::Port {
+        if may_be_silent {
             transfer.expect_acknowledgement();
         }
         let count = |up, down, tcp: &_| {
