@@ -33,6 +33,8 @@ cp "$root/router/systemd/gatehouse-router.modules.conf" "$source/units/gatehouse
 cp "$root/router/systemd/gatehouse.sysusers.conf" "$source/debian/gatehouse-router.sysusers"
 cp "$root/provisioner/systemd/gatehouse-broker.sysusers.conf" "$source/debian/gatehouse-provisioner.sysusers"
 cp "$root/LICENSE" "$source/debian/copyright"
+{ cat "$root/LICENSE" && printf '\nThe BPF programs in nodeguard are built from the directory ebpf, which has this licence:\n\n' &&
+    cat "$root/ebpf/LICENSE"; } >"$source/debian/gatehouse-nodeguard.copyright"
 
 maintainer="${DEBFULLNAME:-Gatehouse} <${DEBEMAIL:-root@localhost}>"
 sed -i "s/^Maintainer: .*/Maintainer: $maintainer/" "$source/debian/control"

@@ -4,6 +4,7 @@
 #![no_std]
 #![no_main]
 
+mod conntrack;
 mod events;
 mod frame;
 mod tables;
@@ -12,10 +13,11 @@ use aya_ebpf::bindings::{TC_ACT_SHOT, xdp_action};
 use aya_ebpf::macros::{classifier, xdp};
 use aya_ebpf::programs::{TcContext, XdpContext};
 use ebpf_common::decide::{Action, Tables, concerns, flags};
-use ebpf_common::inbound::decide;
+use ebpf_common::inbound::{Conntrack, decide};
 use ebpf_common::packet::{Flow, Heads, complete, heads, opens_connection};
 use ebpf_common::table::{CLASS_OWN, FLAG_PEER, Transport, Unparsed, drop_index, unparsed_index};
 
+use crate::conntrack::KernelConntrack;
 use crate::frame::Packet;
 use crate::tables::Maps;
 
@@ -44,7 +46,7 @@ pub fn guard_tcx(context: TcContext) -> i32 {
     } else {
         None
     };
-    if refused(&packet, outer, device) {
+    if refused(&packet, outer, device, &KernelConntrack::at_tcx(&context)) {
         TC_ACT_SHOT
     } else {
         NEXT
@@ -79,9 +81,10 @@ pub fn guard_out(context: TcContext) -> i32 {
 #[xdp(frags)]
 pub fn guard_xdp(context: XdpContext) -> u32 {
     let packet = Packet::new(context.data(), context.data_end());
+    let device = context.ingress_ifindex() as u32;
     // A tag that the network card took off is unseen here. nftables on the VLAN's device refuses
     // the same packets, so that it is no drop too many.
-    if refused(&packet, None, context.ingress_ifindex() as u32) {
+    if refused(&packet, None, device, &KernelConntrack::at_xdp(&context)) {
         xdp_action::XDP_DROP
     } else {
         xdp_action::XDP_PASS
@@ -89,7 +92,7 @@ pub fn guard_xdp(context: XdpContext) -> u32 {
 }
 
 #[inline(always)]
-fn refused(packet: &Packet, outer: Option<u16>, device: u32) -> bool {
+fn refused(packet: &Packet, outer: Option<u16>, device: u32, conntrack: &impl Conntrack) -> bool {
     let mut found = Heads::EMPTY;
     if let Err(why) = heads(packet, outer, &mut found) {
         if why as u8 != Unparsed::NotIp as u8 {
@@ -97,14 +100,15 @@ fn refused(packet: &Packet, outer: Option<u16>, device: u32) -> bool {
         }
         return false;
     }
-    if !concerns(&found, &Maps) && !opens_connection(packet, &found) {
+    let is_judged_datagram = matches!(found.transport, Transport::Udp) && conntrack.is_available();
+    if !is_judged_datagram && !concerns(&found, &Maps) && !opens_connection(packet, &found) {
         return false;
     }
     let mut flow = Flow::EMPTY;
     if complete(packet, &found, &mut flow).is_err() {
         return false;
     }
-    match decide(&flow, device, &Maps) {
+    match decide(&flow, device, &Maps, conntrack) {
         Action::Pass => false,
         Action::Drop { reason, slot } => {
             tables::count(drop_index(reason, flow.family, slot));
@@ -120,7 +124,7 @@ fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
     loop {}
 }
 
-/// No helper that is used here asks for the GPL.
+/// The kernel offers its connection tracking functions only to programs with a GPL-compatible licence.
 #[unsafe(link_section = "license")]
 #[unsafe(no_mangle)]
-static LICENSE: [u8; 11] = *b"Apache-2.0\0";
+static LICENSE: [u8; 13] = *b"Dual MIT/GPL\0";

@@ -150,6 +150,6 @@ fn flags<K>(map: &HashMap<K, u8>, key: &K) -> u8 {
 }
 
 #[inline(always)]
-const fn first_four(address: &[u8; 16]) -> [u8; 4] {
+pub(crate) const fn first_four(address: &[u8; 16]) -> [u8; 4] {
     [address[0], address[1], address[2], address[3]]
 }

@@ -8,27 +8,30 @@
 //!
 //! 1. [`Plane::load`]
 //! 2. for every policy: [`Plane::loosen`], the transaction of nftables, [`Plane::tighten`]
-//! 3. [`Plane::attach`] after the first policy, and whenever devices come or go
+//! 3. [`Plane::attach`] after the first policy, when default deny is switched on, and whenever devices come or go
 //! 4. [`Plane::check`] every second; what it reports is mended by [`Plane::attach`]
 //!
 //! Everything that enforces is pinned: the end of the process changes nothing. [`teardown`] does.
 
 mod attach;
 mod bpffs;
+mod btf;
 mod counters;
 mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod image;
+mod imports;
 mod inbound;
 #[allow(
     unsafe_code,
-    reason = "bpf(2) has no safe wrapper for links; each call is a struct of numbers"
+    reason = "bpf(2) has no safe wrapper for these commands; each call is a struct of numbers"
 )]
 mod kernel;
 mod maps;
 mod plane;
 mod policy;
+mod programs;
 mod tables;
 
 pub use attach::{Attachment, Detached, Device, Mode, Refusal, State};

@@ -286,14 +286,16 @@ impl Guard {
         if policy == self.policy && self.origin == Origin::Files && self.broken.is_none() {
             return Ok(());
         }
-        // BPF watches outgoing datagrams only where replies are recognised.
-        let was_tracking = self.policy.tracks_connections();
+        // BPF watches outgoing datagrams only where replies are recognised, and looks flows up only with default deny.
+        let bpf_features =
+            |policy: &Policy| (policy.tracks_connections(), policy.inbound.is_some());
+        let previous_features = bpf_features(&self.policy);
         self.apply(policy).map_err(|error| {
             let reason = format!("nftables rejected the policy: {error}");
             self.broken = Some(reason.clone());
             Refused(vec![reason])
         })?;
-        if self.policy.tracks_connections() != was_tracking {
+        if bpf_features(&self.policy) != previous_features {
             self.fast.attach(&self.devices);
         }
         self.origin = Origin::Files;

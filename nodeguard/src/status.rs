@@ -213,7 +213,7 @@ pub struct DeviceStatus {
     pub attached: String,
     /// Why not as asked for.
     pub problem: Option<String>,
-    /// Why another way than the file's does better here.
+    /// How BPF differs here from what the configuration suggests, where that is no fault.
     #[serde(default)]
     pub note: Option<String>,
 }

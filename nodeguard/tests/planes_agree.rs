@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use config::guard::{IpProtocol, Protocol};
 use ebpf_common::decide::Action;
-use ebpf_common::inbound::decide;
+use ebpf_common::inbound::{Conntrack, decide};
 use ebpf_common::packet::Flow;
 use ebpf_common::table::{Family as WireFamily, Transport};
 use nodeguard::bpf::Tables;
@@ -245,6 +245,19 @@ fn flow(packet: &Packet) -> Flow {
     }
 }
 
+/// A table that has an entry for the packet if it is a reply.
+struct TrackedReplies<'a>(&'a Packet);
+
+impl Conntrack for TrackedReplies<'_> {
+    fn is_available(&self) -> bool {
+        true
+    }
+
+    fn lacks(&self, _: &Flow) -> bool {
+        !self.0.way.is_answer
+    }
+}
+
 /// The reference verdict at each stage that the packet can reach.
 fn verdicts(policy: &Policy, packet: &Packet) -> Vec<(Stage, Verdict)> {
     let stages = match packet.way.is_here || packet.way.is_to_group {
@@ -370,14 +383,19 @@ fn bpf_drops_what_nftables_drops_and_nothing_else() {
     for_all(100, |seed, policy, cases| {
         let tables = Tables::on(policy, &devices());
         for case @ Case { packet, device } in cases {
-            // Nothing is attached to loopback. Whether a datagram is a reply, only the device knows by which the request left.
-            if packet.way.by_loopback
-                || packet.way.is_answer && packet.protocol == Protocol::Udp.into()
-            {
+            // Nothing is attached to loopback. At an isolated port, the egress program tells replies from other datagrams.
+            let is_isolated_udp = packet.protocol == Protocol::Udp.into()
+                && tables.ports.contains_key(&(Protocol::Udp, packet.port));
+            if packet.way.by_loopback || packet.way.is_answer && is_isolated_udp {
                 continue;
             }
             let verdict = judge(policy, packet, Stage::Arrival);
-            let action = decide(&flow(packet), index(device), &tables);
+            let action = decide(
+                &flow(packet),
+                index(device),
+                &tables,
+                &TrackedReplies(packet),
+            );
             let is_right = match (action, &verdict) {
                 (Action::Pass, _) => !bpf_must_drop(policy, packet),
                 (_, Verdict::Pass(_)) => false,

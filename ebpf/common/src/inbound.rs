@@ -1,5 +1,5 @@
-//! Default deny for packets that open a TCP or SCTP connection. Any other packet may be a reply,
-//! which only connection tracking knows, so nftables judges it.
+//! Default deny for packets that open a TCP or SCTP connection, and for UDP datagrams that belong to
+//! no tracked flow. Any other packet may be a reply, so nftables judges it.
 //!
 //! One longest-prefix map holds all of it. The first byte of a key says what is looked up.
 
@@ -16,6 +16,18 @@ pub const HEADER_BITS: u32 = 32;
 pub const AUDIT: u16 = 1;
 /// The value of an uplink in enforce mode.
 pub const ENFORCE: u16 = 2;
+/// The port of a DHCP client. A server's offer belongs to no flow, because the request was a broadcast.
+pub const DHCP_PORT: u16 = 68;
+/// The port of a DHCPv6 client.
+pub const DHCPV6_PORT: u16 = 546;
+
+/// The host's connection tracking table.
+pub trait Conntrack {
+    /// Whether the table can be consulted at all.
+    fn is_available(&self) -> bool;
+    /// Whether the table certainly has no entry for this UDP flow, in either direction.
+    fn lacks(&self, flow: &Flow) -> bool;
+}
 
 /// Tables with the map of default deny.
 pub trait InboundTables: Tables {
@@ -54,33 +66,54 @@ pub fn source_key(group: u16, family: Family, address: &[u8; 16]) -> Key {
 
 /// Judges a packet that arrived on a device: by default deny, then by the isolated ports.
 #[inline(always)]
-pub fn decide<T: InboundTables>(flow: &Flow, device: u32, tables: &T) -> Action {
-    match default_deny(flow, device, tables) {
+pub fn decide<T: InboundTables, C: Conntrack>(
+    flow: &Flow,
+    device: u32,
+    tables: &T,
+    conntrack: &C,
+) -> Action {
+    match default_deny(flow, device, tables, conntrack) {
         Action::Pass => crate::decide::decide(flow, tables),
         drop => drop,
     }
 }
 
 #[inline(always)]
-fn default_deny<T: InboundTables>(flow: &Flow, device: u32, tables: &T) -> Action {
+fn default_deny<T: InboundTables, C: Conntrack>(
+    flow: &Flow,
+    device: u32,
+    tables: &T,
+    conntrack: &C,
+) -> Action {
     let drop = |reason, slot| Action::Drop { reason, slot };
-    if !flow.opens || !matches!(flow.transport, Transport::Tcp | Transport::Sctp) {
+    let is_judged = match flow.transport {
+        Transport::Tcp | Transport::Sctp => flow.opens,
+        Transport::Udp => {
+            conntrack.is_available() && !matches!(flow.destination_port, DHCP_PORT | DHCPV6_PORT)
+        }
+        Transport::Other => false,
+    };
+    // Whether a node or pod may use this device depends on routes, which nftables knows.
+    if !is_judged || flags(flow.family, &flow.source, tables) & (FLAG_NODE | FLAG_POD) != 0 {
+        return Action::Pass;
+    }
+    let group = tables.inbound(port_key(flow.transport, flow.destination_port));
+    let is_listed = group != 0 && tables.inbound(source_key(group, flow.family, &flow.source)) != 0;
+    // Every datagram of a flow comes this far, so the allowed ones leave before the remaining lookups.
+    if let Transport::Udp = flow.transport
+        && (is_listed || !conntrack.lacks(flow))
+    {
         return Action::Pass;
     }
     let mode = tables.inbound(device_key(device));
-    // Whether a node or pod may use this device depends on routes, which nftables knows.
-    if mode == 0 || flags(flow.family, &flow.source, tables) & (FLAG_NODE | FLAG_POD) != 0 {
+    if mode == 0 {
         return Action::Pass;
     }
     if tables.inbound(cluster_key(flow.family, &flow.destination)) != 0 {
         return drop(Reason::ClusterRange, 0);
     }
     // The address may be one that this node has just got, or that of a macvlan guest.
-    if tables.destination(flow.family, &flow.destination) & CLASS_OWN == 0 {
-        return Action::Pass;
-    }
-    let group = tables.inbound(port_key(flow.transport, flow.destination_port));
-    if group != 0 && tables.inbound(source_key(group, flow.family, &flow.source)) != 0 {
+    if is_listed || tables.destination(flow.family, &flow.destination) & CLASS_OWN == 0 {
         return Action::Pass;
     }
     let entry = tables.port(flow.transport, flow.destination_port);

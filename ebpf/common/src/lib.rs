@@ -13,6 +13,7 @@
 
 pub mod decide;
 pub mod event;
+pub mod imports;
 pub mod inbound;
 pub mod packet;
 pub mod table;

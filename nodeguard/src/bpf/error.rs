@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use aya::EbpfError;
 use aya::maps::MapError;
-use aya::programs::ProgramError;
 use thiserror::Error;
 
 /// A failure of the fast plane.
@@ -24,14 +23,19 @@ pub enum BpfError {
     #[error("the kernel rejected the BPF object")]
     Object(#[from] EbpfError),
     /// A program was refused.
-    #[error("the kernel rejected the BPF program {name}")]
+    #[error("the kernel rejected the BPF program {name}{}{log}", if log.is_empty() { "" } else { ": " })]
     Program {
         /// Its name.
         name: &'static str,
+        /// The verifier's reason, or nothing.
+        log: String,
         /// Why.
         #[source]
-        source: Box<ProgramError>,
+        source: io::Error,
     },
+    /// The descriptor of a map could not be duplicated.
+    #[error("cannot duplicate the descriptor of a BPF map")]
+    Descriptor(#[source] io::Error),
     /// The object lacks something: it is not the one that this program was written for.
     #[error("the BPF object has no {0}")]
     Incomplete(&'static str),
@@ -93,15 +97,8 @@ impl BpfError {
     pub(super) fn plainly(self) -> Self {
         let source = match &self {
             Self::Object(EbpfError::MapError(MapError::CreateError { io_error, .. })) => io_error,
-            Self::Program { source, .. } => match &**source {
-                // The verifier says EACCES of a program that it does not like.
-                ProgramError::LoadError { io_error, .. }
-                    if io_error.raw_os_error() != Some(libc::EACCES) =>
-                {
-                    io_error
-                }
-                _ => return self,
-            },
+            // The verifier says EACCES of a program that it does not like.
+            Self::Program { source, .. } if source.raw_os_error() != Some(libc::EACCES) => source,
             Self::Pins { source, .. } => source,
             _ => return self,
         };

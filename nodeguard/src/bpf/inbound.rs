@@ -40,13 +40,11 @@ impl DefaultDeny {
         let routers: Vec<IpRange> = policy.routers.values().flatten().copied().collect();
         let mut open = inbound.openings();
         open.push(tcp("routers", &inbound.router_ports, &routers));
-        let segments = [Protocol::Tcp, Protocol::Sctp]
-            .into_iter()
-            .flat_map(|protocol| {
-                segments(&open, protocol)
-                    .into_iter()
-                    .map(move |it| (transport(protocol), it))
-            });
+        let segments = Protocol::ALL.into_iter().flat_map(|protocol| {
+            segments(&open, protocol)
+                .into_iter()
+                .map(move |it| (transport(protocol), it))
+        });
         for ((transport, (ports, sources)), group) in segments.zip(1..) {
             for (port, bits) in blocks(ports) {
                 rules.insert((HEADER_BITS + bits, port_key(transport, port)), group);

@@ -1,13 +1,21 @@
-//! bpf(2) for links: aya makes and updates them, but cannot say which device one is attached to.
+//! bpf(2) where aya falls short: it cannot say which device a link is attached to, nor load a program
+//! that calls kernel functions.
 //!
 //! The kernel takes a shorter struct than its own and fills the rest with zeros, so that each call
 //! has the fields that it needs and no more (`union bpf_attr` of `linux/bpf.h`).
+
+mod programs;
 
 use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+
+pub(super) use programs::{
+    ProgramImage, ProgramInfo, ProgramType, btf_named, load_program, program_info, test_run,
+    verifier_message,
+};
 
 const OBJ_PIN: libc::c_long = 6;
 const OBJ_GET: libc::c_long = 7;
@@ -154,16 +162,21 @@ pub(super) fn detach(link: BorrowedFd<'_>) -> io::Result<()> {
 /// Asks what a link is attached to.
 pub(super) fn link_info(link: BorrowedFd<'_>) -> io::Result<LinkInfo> {
     let mut answer = Answer::default();
-    let attributes = &mut Ask {
-        file: number(link),
-        answer_bytes: size_of::<Answer>() as u32,
-        answer: (&raw mut answer) as u64,
-    };
-    bpf(OBJ_GET_INFO_BY_FD, attributes)?;
+    object_info(link, &mut answer)?;
     Ok(LinkInfo {
         program: answer.program,
         device: answer.device,
     })
+}
+
+/// Fills in `info`, which is a prefix of the kernel's struct for this kind of object and consists of integers.
+fn object_info<I>(object: BorrowedFd<'_>, info: &mut I) -> io::Result<()> {
+    let attributes = &mut Ask {
+        file: number(object),
+        answer_bytes: size_of::<I>() as u32,
+        answer: std::ptr::from_mut(info) as u64,
+    };
+    bpf(OBJ_GET_INFO_BY_FD, attributes).map(drop)
 }
 
 fn number(file: BorrowedFd<'_>) -> u32 {
@@ -172,15 +185,15 @@ fn number(file: BorrowedFd<'_>) -> u32 {
 
 fn owned(file: libc::c_long) -> io::Result<OwnedFd> {
     let file = RawFd::try_from(file).map_err(io::Error::other)?;
-    // SAFETY: only called with what BPF_OBJ_GET and BPF_LINK_CREATE have just answered: a new
+    // SAFETY: only called with the result of a command that opens or creates an object: a new
     // descriptor, which nobody else knows.
     Ok(unsafe { OwnedFd::from_raw_fd(file) })
 }
 
 fn bpf<A>(command: libc::c_long, attributes: &mut A) -> io::Result<libc::c_long> {
     // SAFETY: the kernel reads and writes at most the given number of bytes at the struct, which
-    // lives across the call. The addresses inside it (a path, an answer) are of locals of the
-    // callers above, which outlive the call too, and whose sizes are a terminating zero or stand
+    // lives across the call. The addresses inside it (a path, a buffer) are of locals of the
+    // callers in this module, which outlive the call too, and whose sizes are a terminating zero or stand
     // beside them.
     let result = unsafe {
         libc::syscall(

@@ -1,11 +1,10 @@
 //! The loaded plane.
 
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
+use aya::EbpfLoader;
 use aya::maps::{MapData, RingBuf};
-use aya::programs::{ProgramError, SchedClassifier, Xdp};
-use aya::{Ebpf, EbpfLoader, TestRun, TestRunOptions};
 use ebpf_common::event::Event;
 use ebpf_common::table::{EVENTS, SOURCES};
 
@@ -14,35 +13,39 @@ use super::bpffs::Pins;
 use super::counters::{Books, Counters};
 use super::error::BpfError;
 use super::image::{Changes, Image};
+use super::imports::ConntrackImports;
 use super::maps::{Maps, taken};
+use super::programs::{Code, IngressPrograms, LoadedProgram};
 use super::tables::Tables;
 
 const OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/nodeguard.bpf.o"));
-const TCX: &str = "guard_tcx";
-const XDP: &str = "guard_xdp";
-const OUT: &str = "guard_out";
 
 /// SHA-256 of the embedded BPF object, in hexadecimal digits.
 pub const OBJECT_SHA256: &str = env!("NODEGUARD_BPF_SHA256");
 
 /// The programs, their maps and their links.
 pub struct Plane {
-    bpf: Ebpf,
+    code: Code,
+    ingress: IngressPrograms,
+    egress: LoadedProgram,
+    conntrack: ConntrackLookup,
     maps: Maps,
     books: Books,
     events: RingBuf<MapData>,
     links: Links,
     pins: Pins,
-    numbers: Numbers,
     /// Whether links may have been given these programs since the counters were last settled.
     unsettled: bool,
 }
 
-/// The kernel's numbers of the programs.
-struct Numbers {
-    tcx: u32,
-    xdp: u32,
-    out: u32,
+/// Whether the programs look datagrams up in connection tracking, which they need to drop unlisted UDP.
+///
+/// The programs start without the lookup, because its module may not be loaded before nftables enforces default deny. The
+/// first attachment after that replaces them, once. Both kinds use the same maps, and drop only what nftables drops.
+enum ConntrackLookup {
+    NotTried,
+    Linked,
+    Unavailable(anyhow::Error),
 }
 
 /// How large a program is in the kernel.
@@ -76,23 +79,17 @@ impl Plane {
             .btf(None)
             .map_pin_path(SOURCES, sources)
             .load(OBJECT)?;
-        let mut classifier = |name| {
-            let program: &mut SchedClassifier = program(&mut bpf, name)?;
-            program.load().map_err(|source| refused(name, source))?;
-            number(name, program.info())
-        };
-        let (tcx, out) = (classifier(TCX)?, classifier(OUT)?);
-        let xdp: &mut Xdp = program(&mut bpf, XDP)?;
-        xdp.load().map_err(|source| refused(XDP, source))?;
-        let xdp = number(XDP, xdp.info())?;
+        let code = Code::relocate(OBJECT, &bpf)?;
         Ok(Self {
+            ingress: code.load_ingress(None)?,
+            egress: code.load_egress()?,
+            code,
+            conntrack: ConntrackLookup::NotTried,
             maps: Maps::of(&mut bpf)?,
             books: Books::open(&mut bpf, &pins)?,
             events: taken(&mut bpf, EVENTS)?,
             links: Links::at(&pins),
             pins,
-            numbers: Numbers { tcx, xdp, out },
-            bpf,
             unsettled: false,
         })
     }
@@ -148,13 +145,18 @@ impl Plane {
             .slots
             .values()
             .any(|it| it.0 == config::guard::Protocol::Udp);
+        let has_default_deny = !self.maps.image.inbound.uplinks.is_empty();
+        if has_default_deny && matches!(self.conntrack, ConntrackLookup::NotTried) {
+            self.conntrack = match self.link_conntrack() {
+                Ok(()) => ConntrackLookup::Linked,
+                Err(error) => ConntrackLookup::Unavailable(error),
+            };
+        }
+        let watches_egress = self.maps.image.has_answers && has_udp_ports;
         let programs = Programs {
-            tcx: (descriptor(&self.bpf, TCX)?, self.numbers.tcx),
-            xdp: (descriptor(&self.bpf, XDP)?, self.numbers.xdp),
-            out: match self.maps.image.has_answers && has_udp_ports {
-                true => Some((descriptor(&self.bpf, OUT)?, self.numbers.out)),
-                false => None,
-            },
+            tcx: self.ingress.tcx.handle(),
+            xdp: self.ingress.xdp.handle(),
+            out: watches_egress.then(|| self.egress.handle()),
         };
         let ethernet = ethernet_devices();
         let out = programs.out;
@@ -164,6 +166,21 @@ impl Plane {
         self.books.succeed()?;
         self.unsettled = true;
         Ok(report)
+    }
+
+    fn link_conntrack(&mut self) -> anyhow::Result<()> {
+        let imports = ConntrackImports::find()?;
+        self.ingress = self.code.load_ingress(Some(&imports))?;
+        Ok(())
+    }
+
+    /// Why the programs leave unlisted UDP to nftables, if default deny has needed the conntrack lookup and it is missing.
+    #[must_use]
+    pub fn conntrack_error(&self) -> Option<String> {
+        match &self.conntrack {
+            ConntrackLookup::Unavailable(error) => Some(format!("{error:#}")),
+            ConntrackLookup::NotTried | ConntrackLookup::Linked => None,
+        }
     }
 
     /// Asks the kernel whether every link still runs our program on its device: a few system calls
@@ -210,39 +227,22 @@ impl Plane {
     /// # Errors
     /// If the kernel does not take the frame; it wants at least an Ethernet header.
     pub fn drops(&self, mode: Mode, frame: &[u8]) -> Result<bool, BpfError> {
-        const DROPS: (u32, u32) = (2, 1); // TC_ACT_SHOT, XDP_DROP
-        let options = TestRunOptions {
-            data_in: Some(frame),
-            ..TestRunOptions::new()
-        };
-        let (name, dropped) = match mode {
-            Mode::Tcx => (TCX, DROPS.0),
-            Mode::Xdp => (XDP, DROPS.1),
-        };
-        let loaded = self.bpf.program(name).ok_or(BpfError::Incomplete(name))?;
-        let result = match mode {
-            Mode::Tcx => <&SchedClassifier>::try_from(loaded).and_then(|it| it.test_run(options)),
-            Mode::Xdp => <&Xdp>::try_from(loaded).and_then(|it| it.test_run(options)),
-        };
-        let result = result.map_err(|source| refused(name, source))?;
-        Ok(result.return_value == dropped)
+        const TC_ACT_SHOT: u32 = 2;
+        const XDP_DROP: u32 = 1;
+        Ok(match mode {
+            Mode::Tcx => self.ingress.tcx.run(frame)? == TC_ACT_SHOT,
+            Mode::Xdp => self.ingress.xdp.run(frame)? == XDP_DROP,
+        })
     }
 
     /// How large the programs are.
-    ///
-    /// # Errors
-    /// If the kernel does not say.
-    pub fn sizes(&self) -> Result<[ProgramSize; 3], BpfError> {
-        let size = |name| -> Result<ProgramSize, BpfError> {
-            let loaded = self.bpf.program(name).ok_or(BpfError::Incomplete(name))?;
-            let info = loaded.info().map_err(|source| refused(name, source))?;
-            Ok(ProgramSize {
-                name,
-                instructions: info.size_translated().unwrap_or_default() / 8,
-                verified: info.verified_instruction_count().unwrap_or_default(),
-            })
-        };
-        Ok([size(TCX)?, size(XDP)?, size(OUT)?])
+    #[must_use]
+    pub fn sizes(&self) -> [ProgramSize; 3] {
+        [&self.ingress.tcx, &self.ingress.xdp, &self.egress].map(|program| ProgramSize {
+            name: program.name,
+            instructions: program.info.instructions,
+            verified: program.info.verified_instructions,
+        })
     }
 }
 
@@ -259,32 +259,4 @@ pub fn teardown(pins: &Path) -> Result<(), BpfError> {
     }
     attach::remove_all(&pins)?;
     pins.remove()
-}
-
-fn program<'a, P>(bpf: &'a mut Ebpf, name: &'static str) -> Result<P, BpfError>
-where
-    P: TryFrom<&'a mut aya::programs::Program, Error = ProgramError>,
-{
-    let found = bpf.program_mut(name).ok_or(BpfError::Incomplete(name))?;
-    P::try_from(found).map_err(|source| refused(name, source))
-}
-
-fn descriptor<'a>(bpf: &'a Ebpf, name: &'static str) -> Result<BorrowedFd<'a>, BpfError> {
-    let loaded = bpf.program(name).ok_or(BpfError::Incomplete(name))?;
-    let descriptor = loaded.fd().map_err(|source| refused(name, source))?;
-    Ok(descriptor.as_fd())
-}
-
-fn number(
-    name: &'static str,
-    info: Result<aya::programs::ProgramInfo, ProgramError>,
-) -> Result<u32, BpfError> {
-    Ok(info.map_err(|source| refused(name, source))?.id())
-}
-
-fn refused(name: &'static str, source: ProgramError) -> BpfError {
-    BpfError::Program {
-        name,
-        source: Box::new(source),
-    }
 }

@@ -21,6 +21,9 @@ const VETH: &str = "XDP would cost a pod most of its throughput";
 /// Why a device has no BPF that somebody wanted there.
 const BRIDGED: &str = "a bridge or bridge port: nftables filters there before BPF would";
 
+/// What a kernel without the conntrack lookup costs.
+const UDP_IN_NFTABLES: &str = "BPF leaves unlisted UDP to nftables, which drops it more slowly";
+
 /// The plane, or why there is none.
 pub(super) struct FastPlane {
     pins: PathBuf,
@@ -150,7 +153,12 @@ impl FastPlane {
         let Loaded::Plane(plane) = &mut self.loaded else {
             return;
         };
-        match plane.attach(&wanted) {
+        let was_reported = plane.conntrack_error().is_some();
+        let result = plane.attach(&wanted);
+        if let Some(error) = plane.conntrack_error().filter(|_| !was_reported) {
+            tracing::warn!(error, "{UDP_IN_NFTABLES}");
+        }
+        match result {
             Ok(attachments) => {
                 for new in &attachments {
                     let before = self.attachments.iter().find(|old| old.index == new.index);
@@ -277,6 +285,23 @@ impl FastPlane {
         }
     }
 
+    /// How BPF on a device differs from what its configuration suggests, where that is no fault.
+    fn note(&self, index: u32, name: &str, attached: &str) -> Option<String> {
+        let Loaded::Plane(plane) = &self.loaded else {
+            return None;
+        };
+        let spared = self.spared.get(&index);
+        let spared = spared.filter(|_| self.mode_of(name) == BpfMode::Xdp);
+        let notes = [
+            spared.map(|why| format!("using {attached}: {why}")),
+            plane
+                .conntrack_error()
+                .map(|why| format!("{UDP_IN_NFTABLES}: {why}")),
+        ];
+        let notes = Vec::from_iter(notes.into_iter().flatten());
+        (attached != "off" && !notes.is_empty()).then(|| notes.join("; "))
+    }
+
     /// Every device and what came of it, those that are named and not there included.
     pub(super) fn devices(&self, devices: &Devices) -> Vec<DeviceStatus> {
         let status = |(index, device): (&u32, &crate::devices::Device)| {
@@ -297,11 +322,7 @@ impl FastPlane {
                 name: device.name.clone(),
                 attached: attached.to_owned(),
                 problem,
-                note: self
-                    .spared
-                    .get(index)
-                    .filter(|_| attached != "off" && self.mode_of(&device.name) == BpfMode::Xdp)
-                    .map(|why| format!("using {attached}: {why}")),
+                note: self.note(*index, &device.name, attached),
             }
         };
         let mut all: Vec<DeviceStatus> = devices.links.iter().map(status).collect();

@@ -13,16 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{Access, Trial};
 
+pub use ebpf_common::inbound::{DHCP_PORT, DHCPV6_PORT};
+
 /// ICMPv6 types of MLD (RFC 2710, RFC 3810) and of neighbour discovery (RFC 4861), except redirects.
 pub const DISCOVERY_TYPES: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
 /// ICMP's type for an unreachable destination, which includes "fragmentation needed".
 pub const ICMP_UNREACHABLE: u8 = 3;
 /// ICMPv6's types for the same: "destination unreachable" and "packet too big".
 pub const ICMPV6_UNREACHABLE: [u8; 2] = [1, 2];
-/// The DHCP client's port.
-pub const DHCP_PORT: u16 = 68;
-/// The DHCPv6 client's port.
-pub const DHCPV6_PORT: u16 = 546;
 /// The port of `pods.name_servers`.
 pub const DNS_PORT: u16 = 53;
 

@@ -6,7 +6,7 @@ use config::guard::{GuardConfig, IpProtocol, PeerFile, Protocol};
 use config::net::IpRange;
 use nodeguard::load::Loaded;
 use nodeguard::policy::Policy;
-use nodeguard::policy::inbound::{Link, within};
+use nodeguard::policy::inbound::{DHCP_PORT, DHCPV6_PORT, Link, within};
 use nodeguard::verdict::{Packet, Reason, Stage, Verdict, Way, judge};
 
 /// The node's devices: two uplinks, two internal ones and the tunnel.
@@ -306,10 +306,18 @@ pub(crate) fn bpf_must_drop(policy: &Policy, packet: &Packet) -> bool {
             Verdict::Drop(Reason::Stranger | Reason::Pod | Reason::Loopback)
         );
     let opens = !way.is_answer
-        && matches!(
-            packet.protocol.transport(),
-            Some(Protocol::Tcp | Protocol::Sctp)
-        );
+        && match packet.protocol.transport() {
+            Some(Protocol::Tcp | Protocol::Sctp) => true,
+            // Datagrams to these ports pass without a look at their destination.
+            Some(Protocol::Udp) => {
+                let mut entries = policy.inbound.iter().flat_map(|it| &it.expose);
+                let is_listed = entries.any(|it| {
+                    it.covers(Protocol::Udp, packet.port) && within(&it.from, packet.source)
+                });
+                !is_listed && ![DHCP_PORT, DHCPV6_PORT].contains(&packet.port)
+            }
+            None => false,
+        };
     let is_outsider =
         policy.node_at(packet.source).is_none() && !within(&policy.pods, packet.source);
     let is_denied = reason == Reason::ClusterRange

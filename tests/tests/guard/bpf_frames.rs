@@ -388,7 +388,7 @@ fn a_policy_that_does_not_fit_leaves_all_to_nftables() {
 #[test]
 fn the_programs_are_small() {
     let bench = Bench::new("bpf-size");
-    for size in bench.plane.sizes().unwrap() {
+    for size in bench.plane.sizes() {
         println!("{size:?}");
         assert!(
             size.instructions > 0 && size.instructions < 4096,

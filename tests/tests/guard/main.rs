@@ -8,6 +8,7 @@ mod bpf_scene;
 #[path = "../../../nodeguard/tests/cases/mod.rs"]
 mod cases;
 mod conntrack;
+mod datagrams;
 mod files;
 #[path = "../../../nodeguard/tests/frames/mod.rs"]
 #[allow(dead_code, reason = "not every test needs all of it")]
