@@ -73,7 +73,7 @@ impl Mapping for GuardConfig {
         );
         let bpf = f.inherited(
             "bpf",
-            "How the BPF plane is attached. nftables enforces in every mode. On an edge host, the default is `off`.",
+            "How the BPF plane is attached. nftables enforces in every mode.",
             bpf_mode(),
             &json!("tcx"),
         );
@@ -195,12 +195,6 @@ impl Mapping for GuardConfig {
         if network == PodNetwork::Flannel && !listed && role != Some(Role::Edge) {
             extra_ports.push(vxlan);
         }
-        // BPF would add to the cost of every visitor's packet, and cannot drop a flood of the public ports.
-        let default_bpf = if role == Some(Role::Edge) {
-            BpfMode::Off
-        } else {
-            BpfMode::Tcx
-        };
         let config = Self {
             cluster: cluster?,
             node: node?,
@@ -212,7 +206,7 @@ impl Mapping for GuardConfig {
             network,
             extra_ports,
             pods: pods?.unwrap_or_default(),
-            bpf: bpf?.unwrap_or(default_bpf),
+            bpf: bpf?.unwrap_or(BpfMode::Tcx),
             reverse_path: reverse_path?,
             gateway_for: values(gateway_for?),
             inbound: inbound?,

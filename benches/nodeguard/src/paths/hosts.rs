@@ -15,21 +15,17 @@ use crate::site::{lines, sysctl};
 /// One policy, for both firewalls.
 struct Policy {
     role: &'static str,
-    /// The role's default.
-    bpf: &'static str,
     guard: &'static str,
     plain: &'static str,
 }
 
 const EDGE: Policy = Policy {
     role: "edge",
-    bpf: "off",
     guard: "inbound: {expose: [{ports: [80, 443, 8444], from: [0.0.0.0/0, '::/0']}]}",
     plain: "tcp dport { 22, 80, 443, 8444 } fib daddr type local accept",
 };
 const WORKER: Policy = Policy {
     role: "worker",
-    bpf: "tcx",
     // A real WireGuard device has no Ethernet headers, and gets no BPF.
     guard: "inbound: {services: [10.96.0.0/16]}\ntunnel: {device: gatehouse0, required: true}\ninterfaces: [{name: eth0}]",
     plain: "iif != eth0 accept; ip saddr { 10.0.7.1, 10.0.7.2 } udp dport 51820 accept",
@@ -136,7 +132,6 @@ impl Firewall {
                 };
                 let mut guard = Guard::inside(host, peer(number, policy.role), "paths")?;
                 guard.wrapper = vec!["taskset", "--cpu-list", core];
-                guard.files.bpf = policy.bpf;
                 guard.files.more = policy.guard.to_owned();
                 guard
                     .files
