@@ -1,4 +1,4 @@
-//! What a firewall adds to a TCP round trip, on the paths of a provisioned platform.
+//! The CPU time of a TCP round trip with each firewall, on the paths of a provisioned platform.
 
 mod hosts;
 
@@ -37,8 +37,10 @@ pub(crate) enum Path {
 pub(crate) struct RoundTrip {
     pub(crate) path: Path,
     pub(crate) base_us: f64,
-    pub(crate) plain_adds_us: f64,
-    pub(crate) guard_adds_us: f64,
+    pub(crate) plain_us: f64,
+    pub(crate) guard_us: f64,
+    /// nodeguard's time as a multiple of that of plain nftables, in neighbouring bursts.
+    pub(crate) ratio: f64,
 }
 
 impl Path {
@@ -105,8 +107,9 @@ fn round(path: Path, connections: &[[TcpStream; 2]], core: usize) -> Result<Roun
     Ok(RoundTrip {
         path,
         base_us: median(|[base, ..]| base),
-        plain_adds_us: median(|[base, plain, _]| plain - base),
-        guard_adds_us: median(|[base, _, guard]| guard - base),
+        plain_us: median(|[_, plain, _]| plain),
+        guard_us: median(|[.., guard]| guard),
+        ratio: median(|[_, plain, guard]| guard / plain),
     })
 }
 

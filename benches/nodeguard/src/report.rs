@@ -24,6 +24,7 @@ pub(crate) fn document(record: &Record) -> String {
         record,
         &[
             write_paths,
+            write_dropped_datagrams,
             write_summary,
             write_method,
             write_details,
@@ -38,7 +39,11 @@ pub(crate) fn tables(record: &Record) -> String {
     if record.windows.is_empty() {
         return text;
     }
-    render(text, record, &[write_summary, write_details])
+    render(
+        text,
+        record,
+        &[write_dropped_datagrams, write_summary, write_details],
+    )
 }
 
 /// nodeguard's time as a multiple of the fastest alternative's.
@@ -50,8 +55,11 @@ struct Comparison {
 /// The most that an allowed packet should cost, as a multiple of the fastest alternative.
 const GOAL: f64 = 1.2;
 
-/// The most that nodeguard should add to a round trip, as a multiple of what nftables adds.
-const PATH_GOAL: f64 = 1.1;
+/// The most that a round trip between pods should cost, as a multiple of its cost with plain nftables.
+const POD_GOAL: f64 = 1.02;
+
+/// The same for a dropped UDP packet.
+const DROP_GOAL: f64 = 0.3;
 
 const WON: &str = "won";
 const LOST: &str = "**lost**";
@@ -115,31 +123,50 @@ fn write_paths(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(text, "## Round trips
 
 CPU time of a one-byte round trip on an open TCP connection, in µs: the median, with the range over all rounds in parentheses. The
-goal is that nodeguard adds at most {PATH_GOAL} times what a plain nftables firewall adds, which accepts established flows in its first rule.
+ratio is nodeguard's time divided by that of a plain nftables firewall, which accepts established flows in its first rule. The goal
+between pods is at most {POD_GOAL}.
 
-| Path | No firewall | nftables adds | nodeguard adds | Ratio | Goal |
-|---|---|---|---|---|---|")?;
+| Path | No firewall | nftables | nodeguard | Ratio |
+|---|---|---|---|---|")?;
     for path in Path::ALL {
         let of = |value: fn(&RoundTrip) -> f64| {
             Spread::of(trips.iter().filter(|it| it.path == path).map(value))
         };
-        let ratio = of(|it| it.guard_adds_us / it.plain_adds_us);
-        let is_met = ratio.is_some_and(|it| it.least > 0.0 && it.median <= PATH_GOAL);
         writeln!(
             text,
-            "| {} | {} | {} | {} | {} | {} |",
+            "| {} | {} | {} | {} | {} |",
             path.title(),
             maybe(of(|it| it.base_us), 1),
-            maybe(of(|it| it.plain_adds_us), 2),
-            maybe(of(|it| it.guard_adds_us), 2),
-            maybe(ratio, 2),
-            if is_met { "met" } else { "**missed**" }
+            maybe(of(|it| it.plain_us), 1),
+            maybe(of(|it| it.guard_us), 1),
+            maybe(of(|it| it.ratio), 2),
         )?;
     }
     writeln!(text, "
 One thread runs both ends, and the firewalls take turns in short bursts. Pods reach each other through a bridge, VXLAN and a second
 VXLAN device in place of WireGuard, so encryption is not included. Both workers have the firewall, and always kube-proxy's NAT.
 ")
+}
+
+fn write_dropped_datagrams(text: &mut String, record: &Record) -> fmt::Result {
+    writeln!(text, "## Dropped UDP packets
+
+CPU time of a datagram from an untrusted source to an unlisted port, as a multiple of its time with plain nftables. The goal is at
+most {DROP_GOAL}.
+
+| Packet | Node | Ratio |
+|---|---|---|")?;
+    let summaries = CellSummary::of(record);
+    let unlisted = summaries
+        .iter()
+        .filter(|it| it.cell.scenario == Scenario::DropUnlisted);
+    for summary in unlisted {
+        let ratio = summary
+            .line(Contender::NftConntrack)
+            .and_then(|it| it.ratio);
+        writeln!(text, "| {} | {} |", case(summary), maybe(ratio, 2))?;
+    }
+    writeln!(text)
 }
 
 fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
