@@ -54,6 +54,8 @@ pub struct Platform {
     pub site: Site,
     /// Every run of the pool's `reimage` hook so far.
     pub reimaged: Vec<Reimaged>,
+    /// How many of the broker's automatic restarts the scenario has caused on purpose.
+    expected_restarts: usize,
 }
 
 impl Platform {
@@ -137,6 +139,7 @@ impl Platform {
             spec,
             site,
             reimaged: Vec::new(),
+            expected_restarts: 0,
         })
     }
 

@@ -147,15 +147,16 @@ fn lose_quorum(day: &mut Day) -> Result<()> {
         "{report}"
     );
     // The operator needs no store for a kubeconfig, also from a broker that cannot start.
-    day.platform
-        .on_edge("systemctl restart --no-block gatehouse-broker")?;
-    let kubeconfig = site
-        .provision(&["fleet", "run", "acme", "kubeconfig"], 0)?
-        .stdout;
-    ensure!(kubeconfig.contains("api-"), "no kubeconfig");
-
-    day.platform
-        .apply(&["--abandon", lost[0], "--abandon", lost[1]])?;
+    day.platform.while_broker_cannot_start(|platform| {
+        platform.on_edge("systemctl restart --no-block gatehouse-broker")?;
+        let kubeconfig = platform
+            .site
+            .provision(&["fleet", "run", "acme", "kubeconfig"], 0)?
+            .stdout;
+        ensure!(kubeconfig.contains("api-"), "no kubeconfig");
+        platform.apply(&["--abandon", lost[0], "--abandon", lost[1]])?;
+        Ok(())
+    })?;
     wait::until_ok("the platform to be healthy", || status(&day.platform))?;
     let after = stored(&day.platform)?;
     ensure!(before.is_subset(&after), "lost: {:?}", &before - &after);
