@@ -158,6 +158,16 @@ mod tests {
     }
 
     #[test]
+    fn the_fuzz_corpus_causes_no_panic() {
+        let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/btf");
+        let inputs = Vec::from_iter(std::fs::read_dir(corpus).unwrap());
+        assert!(!inputs.is_empty());
+        for input in inputs {
+            crate::bpf::fuzz::btf(&std::fs::read(input.unwrap().path()).unwrap());
+        }
+    }
+
+    #[test]
     fn truncated_btf_is_rejected_and_no_damaged_byte_causes_a_panic() {
         let intact = kernel();
         for position in 0..intact.len() {
