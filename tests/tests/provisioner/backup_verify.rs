@@ -152,9 +152,9 @@ fn a_cancellation_kills_a_confined_process_that_hangs() {
     let folder = Folder::new("verify").unwrap();
     let (directory, cancel) = (folder.path(), CancelToken::default());
     write_backup(directory, b"");
-    // A script, which runs with Perl under the name etcd.
+    // A script, which runs with Perl under the name etcd. `-e` would open /dev/null, which the sandbox forbids.
     let script = directory.join("script");
-    fs::write(&script, "#!./etcd -esleep\n").unwrap();
+    fs::write(&script, "#!./etcd -x\n#!perl\nsleep 1 while 1;\n").unwrap();
     write_bundle(
         directory,
         "3.5.0",
@@ -176,6 +176,8 @@ fn a_cancellation_kills_a_confined_process_that_hangs() {
         let Some(status) = child() else {
             panic!("{:?}", verifying.join())
         };
+        thread::sleep(std::time::Duration::from_millis(200));
+        assert!(!verifying.is_finished(), "{:?}", verifying.join());
         cancel.cancel();
         assert!(status.contains("Seccomp:\t2") && status.contains("CapPrm:\t0000000000000000"));
         assert!(matches!(
