@@ -162,7 +162,9 @@ impl Tool {
                 let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
                 child.kill()?;
                 child.wait()?;
-                return Err(failure.map_or(error, Into::into));
+                let error = failure.map_or(error, Into::into);
+                let output = read_back(stdout)? + &read_back(stderr)?;
+                bail!("{error:#}\n{output}");
             }
         };
         Ok(Output {
