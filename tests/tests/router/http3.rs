@@ -302,8 +302,15 @@ fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
     let router = edge.start().unwrap();
     run(async {
         let mut events = Events::open(&edge).await?;
-        let reason = connect(&edge, HOST).await?.connection.closed().await;
-        assert!(matches!(&reason, ConnectionError::ApplicationClosed(it) if it.error_code == 0x100u32.into()), "{reason}");
+        let idle = connect(&edge, HOST).await?;
+        match idle.connection.closed().await {
+            ConnectionError::ApplicationClosed(it) => assert_eq!(it.error_code, 0x100u32.into()),
+            // A late acknowledgement gets a stateless reset, which quinn reports in place of the close before it.
+            ConnectionError::Reset => {
+                assert_eq!(idle.connection.stats().frame_rx.connection_close, 1)
+            }
+            reason => panic!("{reason}"),
+        }
         router.wait_for_metric("router_connections_open{listener=\"https", 1)?;
         events.continues().await
     })
