@@ -1,6 +1,7 @@
 //! `nodeguard.yaml`: what the node guard of one node enforces, and its peer drop-ins.
 
 mod agree;
+mod deny;
 mod expose;
 mod fields;
 mod inbound;
@@ -13,6 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use agree::agree;
+pub use deny::{DenyList, DenySources};
 pub use expose::{Expose, PortRange};
 pub(crate) use inbound::device_pattern;
 pub use inbound::{DevicePattern, INTERNAL_DEVICES, Inbound, InboundMode, SshAccess, Tunnel};

@@ -48,6 +48,7 @@ pub fn fuzz_parse(text: &str) {
     let _ = router::RouterConfig::parse(text, file).map_err(report);
     let _ = guard::GuardConfig::parse(text, file).map_err(report);
     let _ = guard::PeerFile::parse(text, file).map_err(report);
+    let _ = guard::DenyList::parse_file(text, file).map_err(report);
     let _ = registrar::RegistrarConfig::parse(text, file).map_err(report);
     let _ = cluster::ClusterSpec::parse(text, file).map_err(report);
     let _ = broker::BrokerConfig::parse(text, file).map_err(report);

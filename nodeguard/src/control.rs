@@ -17,8 +17,8 @@ const SOCKET: &str = "control.sock";
 /// Nobody's question is longer, and no answer either.
 pub const MAX_LINE: u64 = 16 << 20;
 
-/// How long a daemon may take to answer. It answers within milliseconds unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a daemon may take to answer. That takes milliseconds, or seconds while it loads a long deny list.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A question to the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

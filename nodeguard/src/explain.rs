@@ -219,6 +219,7 @@ Verdict::Drop(Reason::Unlisted) => "drop: no rule in `inbound` allows this packe
 Verdict::Drop(Reason::ClusterRange) => "drop: pod and Service addresses are closed from outside the cluster".to_owned(),
 Verdict::Drop(Reason::Plaintext) => "drop: nodes and pods must use the tunnel".to_owned(),
 Verdict::Drop(Reason::Egress) => "drop: the destination is link-local or in `pods.deny`".to_owned(),
+        Verdict::Drop(Reason::DenyList) => "drop: the port is public, and the source is on the deny list".to_owned(),
         Verdict::Drop(Reason::Stranger) => {
             "drop: the source is neither a node of the cluster nor a router that may reach this port".to_owned()
         }

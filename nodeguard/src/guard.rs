@@ -1,6 +1,6 @@
 //! The guard of one node: holds the policy in force in both planes.
 //!
-//! Everything here asks or tells the kernel, and nothing waits: a reload takes milliseconds.
+//! Everything here asks or tells the kernel, and nothing waits: a reload takes milliseconds, or seconds with a long deny list.
 //! [`crate::service`] calls it when something may have happened.
 
 mod events;
@@ -369,6 +369,7 @@ impl Guard {
         self.ruleset = ruleset;
         self.applied = SystemTime::now();
         self.broken = None;
+        self.reset_denied_connections();
         Ok(())
     }
 

@@ -13,6 +13,7 @@ pub mod devices;
 pub mod lock;
 pub mod policy;
 pub mod ruleset;
+pub mod socket_diag;
 pub mod sockets;
 
 pub mod load;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use config::guard::{GuardConfig, PeerFile, agree};
+use config::guard::{DenyList, GuardConfig, PeerFile, agree};
 use config::{ConfigError, ConfigErrors};
-use daemon::files::{Ignored, YamlFiles, parse, yaml_files};
+use daemon::files::{Ignored, YamlFiles, parse, read_deny_list, yaml_files};
 
 use crate::policy::inbound::Inbound;
 use crate::policy::{GuardedPort, Node, Owner, Policy, role_ports};
@@ -19,6 +19,8 @@ pub struct Loaded {
     pub peers: Vec<(PathBuf, PeerFile)>,
     /// What lies beside the peer files and is not read.
     pub ignored: Vec<Ignored>,
+    /// The ranges of `inbound.deny` and of its files.
+    pub deny_list: DenyList,
 }
 
 /// Reads `nodeguard.yaml` alone.
@@ -56,9 +58,15 @@ pub fn load(file: &Path) -> Result<Loaded, ConfigErrors> {
     if let Err(refused) = agree(file, &config, files) {
         errors.extend_from_slice(refused.errors());
     }
+    let deny_list = config.inbound.as_ref().map(|it| read_deny_list(&it.deny));
+    let deny_list = deny_list.transpose().unwrap_or_else(|refused| {
+        errors.extend_from_slice(refused.errors());
+        None
+    });
     match ConfigErrors::from_errors(errors) {
         Some(errors) => Err(errors),
         None => Ok(Loaded {
+            deny_list: deny_list.unwrap_or_default(),
             config,
             peers,
             ignored,
@@ -109,7 +117,12 @@ fn load_peers(folder: &Path) -> Peers {
 #[must_use]
 pub fn sources(file: &Path, config: Option<&GuardConfig>) -> Vec<PathBuf> {
     let peers = config.map(|config| config.peers.clone());
-    std::iter::once(file.to_owned()).chain(peers).collect()
+    let inbound = config.and_then(|config| config.inbound.as_ref());
+    let deny_files = inbound.into_iter().flat_map(|it| it.deny.files.clone());
+    std::iter::once(file.to_owned())
+        .chain(peers)
+        .chain(deny_files)
+        .collect()
 }
 
 impl Loaded {
@@ -139,7 +152,10 @@ impl Loaded {
                 .map(named)
                 .collect(),
             gateway_for: config.gateway_for.clone(),
-            inbound: Inbound::of(config),
+            inbound: Inbound::of(config).map(|inbound| Inbound {
+                deny_list: self.deny_list.clone(),
+                ..inbound
+            }),
         }
     }
 }

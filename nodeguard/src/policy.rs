@@ -15,7 +15,7 @@ use config::ports;
 use serde::{Deserialize, Serialize};
 
 use access::{Access, Trial};
-use inbound::Inbound;
+use inbound::{Inbound, contains, within};
 
 /// Who may reach which ports of which nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,6 +169,17 @@ impl Policy {
         found.map(|(name, _)| name)
     }
 
+    /// Whether the deny list closes a port to a source. It never applies to nodes and routers.
+    #[must_use]
+    pub fn denies(&self, source: IpAddr, protocol: Protocol, port: u16) -> bool {
+        self.inbound.as_ref().is_some_and(|inbound| {
+            inbound.deny_list.find(source).is_some()
+                && contains(&inbound.deny_list_ports(protocol), port)
+                && self.node_at(source).is_none()
+                && !self.routers.values().any(|ranges| within(ranges, source))
+        })
+    }
+
     /// Whether a port is isolated on this node.
     #[must_use]
     pub fn isolates_here(&self, protocol: Protocol, port: u16) -> bool {
@@ -242,7 +253,14 @@ impl Policy {
                 Some(Trial::Pending { .. }) => ", awaiting `nodeguard confirm`",
                 Some(Trial::RolledBack { .. }) => ", after a rollback",
             };
-            format!("; default deny is in {} mode{trial}", it.access.mode)
+            let deny_list = match it.deny_list.ranges().len() {
+                0 => String::new(),
+                count => format!("; the deny list has {}", counted(count, "range")),
+            };
+            format!(
+                "; default deny is in {} mode{trial}{deny_list}",
+                it.access.mode
+            )
         });
         format!(
             "{} and {} of {} may reach the isolated ports of {}, {}{inbound}",

@@ -97,7 +97,7 @@ pub enum KeyPart {
 }
 
 /// An element of a set.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Element {
     /// A value, with one datum for each part of the key.
     Value(Vec<Datum>),
@@ -317,10 +317,14 @@ pub enum Match {
     Untracked,
     /// `th dport FIRST-LAST`.
     PortBetween(u16, u16),
+    /// `th sport PORT th dport PORT`.
+    BothPortsAre(u16),
     /// `oif lo`.
     ToLoopbackDevice,
     /// `tcp flags & (rst | ack) != 0`: a segment that cannot open a connection.
     AckOrReset,
+    /// `tcp flags & (syn | ack) == syn`: a segment that asks for a connection.
+    Syn,
     /// `socket wildcard 0` or `1`: it is for a socket of this host that is bound to one address, or to any.
     SocketIsWildcard(bool),
     /// `socket transparent 0`: it is for a socket of this host, even one that is only waiting to expire.
@@ -387,6 +391,8 @@ pub enum Field {
     NextHeader,
     /// `iif`: the device that it came in by.
     Device,
+    /// `oif`: the device that it leaves by.
+    OutputDevice,
     /// `ether daddr`: whom the frame was for.
     FrameDestination,
     /// `iifname`.
@@ -404,6 +410,10 @@ pub enum Verdict {
     Drop,
     /// Another chain decides, for good.
     Goto(&'static str),
+    /// Another chain is evaluated. If it does not decide, the next rule is.
+    Jump(&'static str),
+    /// Continues after the last [`Verdict::Jump`].
+    Return,
     /// `ct label set LABEL accept`.
     Label(Label),
     /// `notrack accept`.

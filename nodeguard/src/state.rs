@@ -21,7 +21,10 @@ use crate::policy::{GuardedPort, Owner, Policy};
 const FILE: &str = "policy.json";
 
 /// Counts up when what is stored changes its meaning. A newer one than ours is not understood.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
+
+/// The format of a policy with `to` in `expose`, but without a deny list, which older programs would ignore.
+const DESTINATIONS_FORMAT: u32 = 3;
 
 /// The format of a policy with `inbound`, but without `to` in `expose`, which older programs would ignore.
 const INBOUND_FORMAT: u32 = 2;
@@ -148,8 +151,9 @@ impl Store {
         let stored = Stored {
             format: match &policy.inbound {
                 None => FIRST_FORMAT,
+                Some(it) if !it.deny_list.is_empty() => FORMAT,
                 Some(it) if it.expose.iter().all(|entry| entry.to.is_empty()) => INBOUND_FORMAT,
-                Some(_) => FORMAT,
+                Some(_) => DESTINATIONS_FORMAT,
             },
             policy: policy.clone(),
         };
@@ -252,7 +256,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         let text = fs::read_to_string(&file).unwrap();
         for (damage, says) in [
-            (text.replace("\"format\": 1", "\"format\": 4"), "format 4"),
+            (text.replace("\"format\": 1", "\"format\": 5"), "format 5"),
             (text[..text.len() / 2].to_owned(), "EOF"),
             (String::new(), "EOF"),
         ] {

@@ -61,6 +61,9 @@ pub struct InboundStatus {
     pub audited: Vec<AuditedStatus>,
     /// All audited packets since the daemon started, including those not in `audited`.
     pub audited_packets: u64,
+    /// The number of ranges on the deny list.
+    #[serde(default)]
+    pub denied_ranges: usize,
 }
 
 /// The state of a change that can cut SSH access.
@@ -118,6 +121,9 @@ impl InboundStatus {
             self.mode,
             self.confirmation.as_str()
         )?;
+        if self.denied_ranges > 0 {
+            writeln!(out, "deny list {}", counted(self.denied_ranges, "range"))?;
+        }
         if !self.audited.is_empty() {
             writeln!(out, "would drop")?;
         }

@@ -131,11 +131,13 @@ pub enum Reason {
     /// It is forwarded to a destination that is closed to pods.
     #[serde(rename = "pod-egress")]
     Egress,
+    /// It is for a public port, from a source on the deny list.
+    DenyList,
 }
 
 impl Reason {
     /// Every one.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Stranger,
         Self::Pod,
         Self::Relayed,
@@ -145,6 +147,7 @@ impl Reason {
         Self::ClusterRange,
         Self::Plaintext,
         Self::Egress,
+        Self::DenyList,
     ];
 
     /// Its name in metrics and logs.
@@ -160,6 +163,7 @@ impl Reason {
             Self::ClusterRange => "cluster-range",
             Self::Plaintext => "plaintext",
             Self::Egress => "pod-egress",
+            Self::DenyList => "deny-list",
         }
     }
 }

@@ -100,13 +100,19 @@ fn run(ruleset: &Ruleset, case: &Case, stage: Stage) -> (bool, Vec<&'static str>
         return (true, counted);
     }
     let mut next = 0;
-    while let Some(rule) = chain.rules.get(next) {
+    let mut callers = Vec::new();
+    let named = |name| ruleset.chains.iter().find(|it| it.name == name).unwrap();
+    loop {
+        let verdict = match chain.rules.get(next) {
+            None => Some(RuleVerdict::Return),
+            Some(rule) if matches(ruleset, rule, case, stage, &mut counted) => {
+                counted.extend(rule.counter);
+                rule.verdict
+            }
+            Some(_) => None,
+        };
         next += 1;
-        if !matches(ruleset, rule, case, stage, &mut counted) {
-            continue;
-        }
-        counted.extend(rule.counter);
-        match rule.verdict {
+        match verdict {
             None => {}
             Some(
                 RuleVerdict::Accept
@@ -117,14 +123,18 @@ fn run(ruleset: &Ruleset, case: &Case, stage: Stage) -> (bool, Vec<&'static str>
                 return (true, counted);
             }
             Some(RuleVerdict::Drop) => return (false, counted),
-            Some(RuleVerdict::Goto(name)) => {
-                chain = ruleset.chains.iter().find(|it| it.name == name).unwrap();
-                next = 0;
+            Some(RuleVerdict::Goto(name)) => (chain, next) = (named(name), 0),
+            Some(RuleVerdict::Jump(name)) => {
+                callers.push((chain, next));
+                (chain, next) = (named(name), 0);
             }
+            Some(RuleVerdict::Return) => match callers.pop() {
+                Some(caller) => (chain, next) = caller,
+                // The base chain's policy accepts.
+                None => return (true, counted),
+            },
         }
     }
-    // At the end of a chain that was gone to the base chain's policy counts.
-    (true, counted)
 }
 
 fn matches(
@@ -148,10 +158,12 @@ fn matches(
         Match::Untracked => !packet.way.is_answer && !packet.way.is_related,
         Match::PortBetween(first, last) => (*first..=*last).contains(&packet.port),
         Match::AckOrReset => packet.way.is_answer,
+        Match::Syn => packet.protocol == Protocol::Tcp.into() && !packet.way.is_answer,
         Match::IcmpUnreachable => {
             packet.source.is_ipv4() && (packet.protocol, packet.port) == (IpProtocol::ICMP, 3)
         }
         Match::ToLoopbackDevice
+        | Match::BothPortsAre(_)
         | Match::SocketIsWildcard(_)
         | Match::HasSocket
         | Match::VxlanHeader => unreachable!("only in `notrack` chains"),
@@ -216,7 +228,11 @@ fn datum(field: Field, case: &Case) -> Option<Datum> {
         Field::IcmpV6Type if packet.protocol == IpProtocol::ICMPV6 && packet.source.is_ipv6() => {
             Some(Datum::IcmpV6Type(packet.port.try_into().unwrap()))
         }
-        Field::SourcePort | Field::IcmpV6Type | Field::DeviceName | Field::FrameDestination => None,
+        Field::SourcePort
+        | Field::OutputDevice
+        | Field::IcmpV6Type
+        | Field::DeviceName
+        | Field::FrameDestination => None,
     }
 }
 
@@ -383,10 +399,8 @@ fn bpf_drops_what_nftables_drops_and_nothing_else() {
     for_all(100, |seed, policy, cases| {
         let tables = Tables::on(policy, &devices());
         for case @ Case { packet, device } in cases {
-            // Nothing is attached to loopback. At an isolated port, the egress program tells replies from other datagrams.
-            let is_isolated_udp = packet.protocol == Protocol::Udp.into()
-                && tables.ports.contains_key(&(Protocol::Udp, packet.port));
-            if packet.way.by_loopback || packet.way.is_answer && is_isolated_udp {
+            // Nothing is attached to loopback.
+            if packet.way.by_loopback {
                 continue;
             }
             let verdict = judge(policy, packet, Stage::Arrival);

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::expose::is_isolated;
 use super::fields::device;
-use super::{Expose, GuardConfig, Protocol, Role};
+use super::{DenySources, Expose, GuardConfig, Protocol, Role};
 use crate::error::{InvalidValue, quoted};
 use crate::net::IpRange;
 use crate::net::kinds::{duration, ip_range, port};
@@ -34,6 +34,8 @@ declare_mapping! {
         pub ssh: SshAccess = defaulted(mapping(), json!({})),
         /// Other open ports and protocols of this node, including NodePorts and hostPorts.
         pub expose: Vec<Expose> = defaulted(list(mapping()).of_length(0..=128), json!([])),
+        /// Sources that may not reach the TCP and UDP ports that `expose` opens to every address. Only on an edge host.
+        pub deny: DenySources = defaulted(mapping(), json!({})),
         /// Devices of pods and of the pod network; a final `*` matches any suffix. Every other device is an uplink.
         pub internal_devices: Vec<DevicePattern> = defaulted(list(device_pattern()).of_length(0..=64), json!(INTERNAL_DEVICES)),
         /// Roll back a change that can cut SSH access unless `nodeguard confirm` runs within this time. Default: changes are
@@ -77,7 +79,7 @@ pub struct Tunnel {
 }
 
 /// A device name, or a prefix followed by `*`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DevicePattern(String);
 
 impl DevicePattern {
@@ -191,6 +193,13 @@ pub(super) fn check(f: &mut Fields<'_>, config: &GuardConfig) {
     if inbound.services.is_none() && config.role != Role::Edge {
         let reason = InvalidValue::new("missing field `services`");
         f.refuse("inbound", reason.help("list the cluster's Service CIDRs"));
+    }
+    if !inbound.deny.is_empty() && config.role != Role::Edge {
+        let reason = InvalidValue::new("`inbound.deny` requires the role `edge`");
+        f.refuse(
+            "inbound",
+            reason.help("move it to the routers' hosts, which see the visitors' addresses"),
+        );
     }
     let services = || inbound.services.iter().flatten();
     let closed = Vec::from_iter(services().chain(&config.pods.ranges).copied());

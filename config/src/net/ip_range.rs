@@ -133,18 +133,26 @@ impl IpRange {
         }
     }
 
+    /// The ranges that are in no other one, once each and sorted.
+    #[must_use]
+    pub fn outermost(mut ranges: Vec<Self>) -> Vec<Self> {
+        // Two ranges are either disjoint or nested, and the outer one sorts first.
+        ranges.sort();
+        ranges.dedup_by(|inner, outer| outer.overlaps(inner));
+        ranges
+    }
+
     /// Whether each of its addresses is in one of these ranges.
     pub(crate) fn is_covered_by(&self, ranges: &[Self]) -> bool {
-        let mut parts = Vec::from_iter(ranges.iter().filter(|range| range.overlaps(self)));
+        let parts = Vec::from_iter(ranges.iter().copied().filter(|range| range.overlaps(self)));
         if parts.iter().any(|part| part.prefix <= self.prefix) {
             return true;
         }
-        // Two ranges are either disjoint or nested, and the outer one sorts first. So the sizes of the outer ones add up.
-        parts.sort();
-        parts.dedup_by(|inner, outer| outer.overlaps(inner));
+        // The outer ones are disjoint, so their sizes add up.
+        let parts = Self::outermost(parts);
         let size = |range: &Self| 1_u128.unbounded_shl((width(range.base) - range.prefix).into());
         // The size of `::/0` wraps to zero on both sides.
-        !parts.is_empty() && parts.into_iter().map(size).fold(0, u128::wrapping_add) == size(self)
+        !parts.is_empty() && parts.iter().map(size).fold(0, u128::wrapping_add) == size(self)
     }
 }
 

@@ -2,6 +2,7 @@
 //! that whoever reads one meanwhile sees all of the old or all of the new.
 
 mod acl;
+mod deny_list;
 mod folder;
 mod lint;
 mod log_file;
@@ -15,6 +16,7 @@ use std::path::Path;
 use config::ConfigErrors;
 use config::document::{self, MAX_BYTES};
 use config::error::InvalidValue;
+pub use deny_list::read_deny_list;
 pub use folder::{Ignored, YamlFiles, is_nobodys, yaml_files};
 pub use lint::{Lint, check_path};
 pub use log_file::LogFile;

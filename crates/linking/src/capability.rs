@@ -40,6 +40,8 @@ pub enum Capability {
     TcpPorts,
     /// The broker has the setting `secrets_serial` and adopts clusters, and off-site backups name their platform's generation.
     SecretsSerial,
+    /// The node guard has the setting `inbound.deny`.
+    DenyList,
 }
 
 impl Capability {
@@ -63,6 +65,7 @@ impl Capability {
             Self::Postgres => "postgres",
             Self::TcpPorts => "tcp-ports",
             Self::SecretsSerial => "secrets-serial",
+            Self::DenyList => "deny-list",
         }
     }
 }

@@ -50,10 +50,18 @@ pub fn concerns<T: Tables>(heads: &Heads, tables: &T) -> bool {
 /// Judges a packet that came in from outside; `lo` is never asked about.
 #[inline(always)]
 pub fn decide<T: Tables>(flow: &Flow, tables: &T) -> Action {
+    decide_with(flow, tables, || port_has_sent(flow, tables))
+}
+
+/// Like [`decide`]. `may_be_a_udp_reply` is called only for a datagram that is dropped otherwise.
+#[inline(always)]
+pub fn decide_with<T: Tables>(
+    flow: &Flow,
+    tables: &T,
+    may_be_a_udp_reply: impl FnOnce() -> bool,
+) -> Action {
     // Linux delivers these where route_localnet is set, and kube-proxy sets it (CVE-2020-8558).
-    if let Family::V4 = flow.family
-        && flow.destination[0] == 127
-    {
+    if is_to_loopback(flow) {
         return Action::Drop {
             reason: Reason::Loopback,
             slot: 0,
@@ -66,8 +74,11 @@ pub fn decide<T: Tables>(flow: &Flow, tables: &T) -> Action {
     if entry.0 == 0 {
         return Action::Pass;
     }
+    // A masquerade chooses isolated ports, too. nftables judges the replies, because it knows connections.
+    let has_replies = || tables.config() & HAS_ANSWERS != 0;
+    let is_udp = matches!(flow.transport, Transport::Udp);
     // Checked early because it spares established connections the hash lookup.
-    if !flow.opens && may_be_an_answer(flow, tables) {
+    if !flow.opens && !is_udp && has_replies() {
         return Action::Pass;
     }
     // Who sent it comes before whom it is for: most that comes to these ports comes from peers.
@@ -75,7 +86,7 @@ pub fn decide<T: Tables>(flow: &Flow, tables: &T) -> Action {
         return Action::Pass;
     };
     if entry.classes() & tables.destination(flow.family, &flow.destination) == 0
-        || may_be_an_answer(flow, tables)
+        || is_udp && has_replies() && may_be_a_udp_reply()
     {
         return Action::Pass;
     }
@@ -83,6 +94,13 @@ pub fn decide<T: Tables>(flow: &Flow, tables: &T) -> Action {
         reason,
         slot: entry.slot(),
     }
+}
+
+/// Whether the destination is in 127.0.0.0/8.
+#[inline(always)]
+#[must_use]
+pub fn is_to_loopback(flow: &Flow) -> bool {
+    matches!(flow.family, Family::V4) && flow.destination[0] == 127
 }
 
 /// What is known of an address, ranges included unless it is a node's or a router's own.
@@ -119,16 +137,8 @@ fn refusal<T: Tables>(flow: &Flow, entry: PortEntry, tables: &T) -> Option<Reaso
     Some(Reason::Pod)
 }
 
-/// Whether nftables has to judge, which knows connections: a masquerade chooses isolated ports, too.
+/// Whether a datagram's destination port may have been the source of one. Only then can it be a reply.
 #[inline(always)]
-fn may_be_an_answer<T: Tables>(flow: &Flow, tables: &T) -> bool {
-    let config = tables.config();
-    if config & HAS_ANSWERS == 0 {
-        return false;
-    }
-    match flow.transport {
-        // A datagram does not say what it is. The port was the source of one before it can be answered.
-        Transport::Udp => config & KNOWS_SOURCES == 0 || tables.is_source(flow.destination_port),
-        _ => !flow.opens,
-    }
+pub fn port_has_sent<T: Tables>(flow: &Flow, tables: &T) -> bool {
+    tables.config() & KNOWS_SOURCES == 0 || tables.is_source(flow.destination_port)
 }

@@ -3,9 +3,9 @@
 //!
 //! One longest-prefix map holds all of it. The first byte of a key says what is looked up.
 
-use crate::decide::{Action, Tables, flags};
+use crate::decide::{Action, Tables, decide_with, flags, is_to_loopback, port_has_sent};
 use crate::packet::Flow;
-use crate::table::{CLASS_OWN, FLAG_NODE, FLAG_POD, Family, Reason, Transport};
+use crate::table::{CLASS_OWN, FLAG_NODE, FLAG_PEER, FLAG_POD, Family, Reason, Transport};
 
 /// A key of the map: a header of [`HEADER_BITS`], then an address or a number.
 pub type Key = [u8; 20];
@@ -16,6 +16,8 @@ pub const HEADER_BITS: u32 = 32;
 pub const AUDIT: u16 = 1;
 /// The value of an uplink in enforce mode.
 pub const ENFORCE: u16 = 2;
+/// The bit in the value of a port that says that the deny list applies to it.
+pub const HAS_DENY_LIST: u16 = 0x8000;
 /// The port of a DHCP client. A server's offer belongs to no flow, because the request was a broadcast.
 pub const DHCP_PORT: u16 = 68;
 /// The port of a DHCPv6 client.
@@ -49,7 +51,7 @@ pub fn cluster_key(family: Family, address: &[u8; 16]) -> Key {
     key([1, family as u8, 0, 0], address)
 }
 
-/// Looks up the number of the group of sources that a port is open to.
+/// Looks up the number of the group of sources that a port is open to, and [`HAS_DENY_LIST`].
 #[inline(always)]
 #[must_use]
 pub fn port_key(transport: Transport, port: u16) -> Key {
@@ -64,6 +66,13 @@ pub fn source_key(group: u16, family: Family, address: &[u8; 16]) -> Key {
     key([3, family as u8, high, low], address)
 }
 
+/// Looks up whether a source is on the deny list.
+#[inline(always)]
+#[must_use]
+pub fn denied_key(family: Family, address: &[u8; 16]) -> Key {
+    key([4, family as u8, 0, 0], address)
+}
+
 /// Judges a packet that arrived on a device: by default deny, then by the isolated ports.
 #[inline(always)]
 pub fn decide<T: InboundTables, C: Conntrack>(
@@ -73,7 +82,10 @@ pub fn decide<T: InboundTables, C: Conntrack>(
     conntrack: &C,
 ) -> Action {
     match default_deny(flow, device, tables, conntrack) {
-        Action::Pass => crate::decide::decide(flow, tables),
+        Action::Pass => decide_with(flow, tables, || match conntrack.is_available() {
+            true => !conntrack.lacks(flow),
+            false => port_has_sent(flow, tables),
+        }),
         drop => drop,
     }
 }
@@ -93,11 +105,24 @@ fn default_deny<T: InboundTables, C: Conntrack>(
         }
         Transport::Other => false,
     };
-    // Whether a node or pod may use this device depends on routes, which nftables knows.
-    if !is_judged || flags(flow.family, &flow.source, tables) & (FLAG_NODE | FLAG_POD) != 0 {
+    if !is_judged {
         return Action::Pass;
     }
-    let group = tables.inbound(port_key(flow.transport, flow.destination_port));
+    let source = flags(flow.family, &flow.source, tables);
+    // Whether a node or pod may use this device depends on routes, which nftables knows.
+    if source & (FLAG_NODE | FLAG_POD) != 0 {
+        return Action::Pass;
+    }
+    let port = tables.inbound(port_key(flow.transport, flow.destination_port));
+    if port & HAS_DENY_LIST != 0
+        && source & FLAG_PEER == 0
+        && !is_to_loopback(flow)
+        && tables.inbound(denied_key(flow.family, &flow.source)) != 0
+        && tables.inbound(device_key(device)) != 0
+    {
+        return drop(Reason::DenyList, 0);
+    }
+    let group = port & !HAS_DENY_LIST;
     let is_listed = group != 0 && tables.inbound(source_key(group, flow.family, &flow.source)) != 0;
     // Every datagram of a flow comes this far, so the allowed ones leave before the remaining lookups.
     if let Transport::Udp = flow.transport

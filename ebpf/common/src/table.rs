@@ -35,8 +35,8 @@ pub const MOST_DESTINATIONS: u32 = 16_384;
 pub const MOST_HOSTS: u32 = 65_536;
 /// Ranges of each family.
 pub const MOST_RANGES: u32 = 16_384;
-/// Entries of default deny.
-pub const MOST_INBOUND: u32 = 65_536;
+/// Entries of default deny, most of them for the deny list. The map takes memory as it fills.
+pub const MOST_INBOUND: u32 = 65_536 + 262_144;
 /// Ports with counters of their own: numbers 1 to 255. What is dropped whatever its port counts
 /// under 0.
 pub const MOST_SLOTS: u32 = 256;
@@ -136,13 +136,15 @@ pub enum Reason {
     Unlisted = 4,
     /// It is from outside the cluster, for a pod or Service address.
     ClusterRange = 5,
+    /// It is for a public port, from a source on the deny list.
+    DenyList = 6,
 }
 
 impl Reason {
     /// Those with a counter for each slot.
     pub const BY_PORT: [Self; 4] = [Self::Stranger, Self::Pod, Self::Spoofed, Self::Loopback];
     /// Those of default deny, with one counter for each family.
-    pub const INBOUND: [Self; 2] = [Self::Unlisted, Self::ClusterRange];
+    pub const INBOUND: [Self; 3] = [Self::Unlisted, Self::ClusterRange, Self::DenyList];
 }
 
 /// Why a frame is left to nftables without a judgement.

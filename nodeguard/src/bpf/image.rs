@@ -71,7 +71,8 @@ impl Image {
         image.ranges = united(&image.ranges);
         image.has_answers = tables.has_answers;
         image.inbound = tables.inbound.clone();
-        let entries = image.inbound.uplinks.len() + image.inbound.rules.len();
+        let entries =
+            image.inbound.uplinks.len() + image.inbound.rules.len() + image.inbound.denied.len();
         room(entries, "inbound rules", MOST_INBOUND)?;
         fits(&image.destinations, "destinations", MOST_DESTINATIONS)?;
         fits(&image.hosts, "sources", MOST_HOSTS)?;

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use config::guard::{PortRange, Protocol};
 use config::net::IpRange;
 use ebpf_common::inbound::{
-    AUDIT, ENFORCE, HEADER_BITS, Key, cluster_key, device_key, port_key, source_key,
+    AUDIT, ENFORCE, HAS_DENY_LIST, HEADER_BITS, Key, cluster_key, denied_key, device_key, port_key,
+    source_key,
 };
 use ebpf_common::table::Family;
 
@@ -24,6 +25,8 @@ pub struct DefaultDeny {
     /// The devices on which `rules` apply. They are removed while `rules` change.
     pub(super) uplinks: Entries,
     pub(super) rules: Entries,
+    /// The deny list. Each entry stands alone, so the uplinks stay while it changes.
+    pub(super) denied: Entries,
 }
 
 impl DefaultDeny {
@@ -41,13 +44,23 @@ impl DefaultDeny {
         let mut open = inbound.openings();
         open.push(tcp("routers", &inbound.router_ports, &routers));
         let segments = Protocol::ALL.into_iter().flat_map(|protocol| {
+            let screened = inbound.deny_list_ports(protocol);
             segments(&open, protocol)
                 .into_iter()
-                .map(move |it| (transport(protocol), it))
+                .map(move |(ports, sources)| {
+                    let is_screened = screened
+                        .iter()
+                        .any(|it| it.first <= ports.last && ports.first <= it.last);
+                    let flag = if is_screened { HAS_DENY_LIST } else { 0 };
+                    (transport(protocol), ports, sources, flag)
+                })
         });
-        for ((transport, (ports, sources)), group) in segments.zip(1..) {
+        for ((transport, ports, sources, flag), group) in segments.zip(1..HAS_DENY_LIST) {
             for (port, bits) in blocks(ports) {
-                rules.insert((HEADER_BITS + bits, port_key(transport, port)), group);
+                rules.insert(
+                    (HEADER_BITS + bits, port_key(transport, port)),
+                    group | flag,
+                );
             }
             for range in &sources {
                 rules.insert(
@@ -56,9 +69,11 @@ impl DefaultDeny {
                 );
             }
         }
+        let denied = inbound.deny_list.ranges().iter();
         Self {
             uplinks: uplinks.collect(),
             rules,
+            denied: denied.map(|it| (prefix(it, denied_key), 1)).collect(),
         }
     }
 
@@ -70,12 +85,15 @@ impl DefaultDeny {
             .uplinks
             .retain(|key, mode| has_same_rules && next.uplinks.get(key) == Some(mode));
         between
+            .denied
+            .retain(|key, _| next.denied.contains_key(key));
+        between
     }
 
     /// What the kernel's map returns for a key.
     pub(super) fn look_up(&self, key: Key) -> u16 {
         let bit = |key: &Key, index: u32| key[index as usize / 8] & (0x80 >> (index % 8));
-        let entries = self.uplinks.iter().chain(&self.rules);
+        let entries = self.uplinks.iter().chain(&self.rules).chain(&self.denied);
         let matching = entries
             .filter(|((bits, prefix), _)| (0..*bits).all(|it| bit(prefix, it) == bit(&key, it)));
         matching.max().map_or(0, |(_, value)| *value)

@@ -67,6 +67,8 @@ impl Maps {
         self.inbound.write(&mut current.uplinks, &staying)?;
         self.inbound
             .write(&mut current.rules, &next.inbound.rules)?;
+        self.inbound
+            .write(&mut current.denied, &next.inbound.denied)?;
         // Where no port is isolated every source passes, and the maps need no room for the old ones.
         let (hosts, ranges) = if self.image.ports.is_empty() {
             (next.hosts.clone(), next.ranges.clone())

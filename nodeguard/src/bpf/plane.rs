@@ -152,7 +152,9 @@ impl Plane {
                 Err(error) => ConntrackLookup::Unavailable(error),
             };
         }
-        let watches_egress = self.maps.image.has_answers && has_udp_ports;
+        // The conntrack lookup recognises replies at no cost to outgoing packets.
+        let has_lookup = matches!(self.conntrack, ConntrackLookup::Linked);
+        let watches_egress = self.maps.image.has_answers && has_udp_ports && !has_lookup;
         let programs = Programs {
             tcx: self.ingress.tcx.handle(),
             xdp: self.ingress.xdp.handle(),

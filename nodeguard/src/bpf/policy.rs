@@ -135,6 +135,7 @@ impl From<table::Reason> for Reason {
             table::Reason::Loopback => Self::Loopback,
             table::Reason::Unlisted => Self::Unlisted,
             table::Reason::ClusterRange => Self::ClusterRange,
+            table::Reason::DenyList => Self::DenyList,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! a flood adds nothing to the table. Fragments have been reassembled by then.
 
 pub(super) mod cache;
+mod deny_list;
 mod expose;
 mod host_ports;
 mod sets;
@@ -72,11 +73,12 @@ pub struct Denial {
 }
 
 /// The reasons of default deny. They are not counted by port, which the sender chooses.
-pub const DENIALS: [Denial; 4] = [
+pub const DENIALS: [Denial; 5] = [
     denial!(Reason::Unlisted, "unlisted"),
     denial!(Reason::ClusterRange, "cluster_range"),
     denial!(Reason::Plaintext, "plaintext"),
     denial!(Reason::Egress, "closed"),
+    denial!(Reason::DenyList, "deny_list"),
 ];
 
 pub(super) fn counters() -> impl Iterator<Item = &'static str> {
@@ -100,7 +102,7 @@ pub(super) fn prerouting(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
         ];
         in_set(key, pair!("ways_ports")[it])
     };
-    let mut rules = Vec::new();
+    let mut rules = deny_list::entry_rules(inbound);
     if policy.role == Role::Edge {
         rules.extend(untracked::edge_rules());
     }
@@ -182,6 +184,7 @@ pub(super) fn chains(
     ];
     let chains = chains.map(|(name, rules)| chain(name, None, rules));
     let mut all = Vec::from_iter(DENIALS.iter().map(Denial::chain).chain(chains));
+    all.extend(deny_list::chains(inbound));
     if policy.role.is_worker() {
         all.extend(host_ports::chains());
     }

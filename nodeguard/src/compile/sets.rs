@@ -168,7 +168,10 @@ pub(super) fn range_sets(names: [&'static str; 2], ranges: &[IpRange]) -> [Set; 
             .collect();
         Set {
             interval: true,
-            elements: outermost(&mine).into_iter().map(Element::Range).collect(),
+            elements: IpRange::outermost(mine)
+                .into_iter()
+                .map(Element::Range)
+                .collect(),
             ..Set::of(name, &[key], [])
         }
     };
@@ -176,17 +179,6 @@ pub(super) fn range_sets(names: [&'static str; 2], ranges: &[IpRange]) -> [Set; 
         of(names[0], KeyPart::V4, true),
         of(names[1], KeyPart::V6, false),
     ]
-}
-
-/// The ranges that lie in no other one, once each: an interval set takes no overlap, and two CIDR
-/// ranges overlap only where one lies in the other.
-pub(super) fn outermost(ranges: &[IpRange]) -> BTreeSet<IpRange> {
-    let all: BTreeSet<IpRange> = ranges.iter().copied().collect();
-    let inside = |it: &IpRange| {
-        all.iter()
-            .any(|other| other != it && other.overlaps(it) && other.prefix() < it.prefix())
-    };
-    all.iter().copied().filter(|it| !inside(it)).collect()
 }
 
 /// The routers, as single addresses and as ranges.
@@ -263,17 +255,4 @@ pub(super) fn bridges(policy: &Policy, around: &Surroundings) -> BTreeSet<u32> {
         .flat_map(|peer| around.routes.ways_to(peer))
         .collect();
     around.bridges.intersection(&ways).copied().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_within_ranges_are_left_out() {
-        let range = |text: &str| IpRange::parse(text).unwrap();
-        let ranges = ["10.0.0.0/8", "10.1.0.0/16", "10.0.0.0/8", "192.0.2.0/24"].map(range);
-        let kept: Vec<_> = outermost(&ranges).into_iter().collect();
-        assert_eq!(kept, [range("10.0.0.0/8"), range("192.0.2.0/24")]);
-    }
 }

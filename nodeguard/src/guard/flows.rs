@@ -1,6 +1,7 @@
 //! Keeps connection tracking consistent with the policy.
 
 use std::cell::LazyCell;
+use std::net::IpAddr;
 
 use config::guard::Protocol;
 
@@ -8,7 +9,8 @@ use super::Guard;
 use crate::compile::{Untracked, pinned};
 use crate::conntrack_usage::ConntrackUsage;
 use crate::nft::conntrack::{self, Fault, Flow};
-use crate::sockets;
+use crate::policy::inbound::Link;
+use crate::{socket_diag, sockets};
 
 impl Guard {
     /// Lets SSH bypass the table while it is full.
@@ -31,6 +33,45 @@ impl Guard {
             }
             self.look_around(!was_full);
         }
+    }
+
+    /// Resets the TCP connections that sources on the deny list opened before it was applied. The rules drop only new ones.
+    pub(super) fn reset_denied_connections(&self) {
+        if self.policy.inbound.iter().all(|it| it.deny_list.is_empty()) {
+            return;
+        }
+        let is_denied = |source: IpAddr, port| {
+            let is_local = source.is_loopback() || self.devices.addresses.contains(&source);
+            self.policy.denies(source, Protocol::Tcp, port)
+                && !is_local
+                && !self.is_behind_internal_device(source)
+        };
+        match socket_diag::reset_connections(is_denied) {
+            Ok(0) => {}
+            Ok(connections) => tracing::info!(
+                connections,
+                "reset the connections of sources on the deny list"
+            ),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot reset the open connections of sources on the deny list: the kernel needs CONFIG_INET_DIAG_DESTROY"
+            ),
+        }
+    }
+
+    /// Whether an address is that of a container on this host, to which the deny list does not apply.
+    fn is_behind_internal_device(&self, address: IpAddr) -> bool {
+        let mut devices = self
+            .around
+            .routes
+            .ways_to(address)
+            .filter_map(|index| self.devices.links.get(&index));
+        devices.any(|device| {
+            self.policy
+                .inbound
+                .iter()
+                .any(|it| it.link(&device.name) == Link::Internal)
+        })
     }
 
     /// After a change, subjects existing flows to the new rules and lets them use the cache again.

@@ -188,6 +188,7 @@ pub(super) fn inbound_status(policy: &Policy, audit: &Audit) -> Option<InboundSt
         confirmation: Confirmation::of(it),
         audited: audit.report(),
         audited_packets: audit.packets(),
+        denied_ranges: it.deny_list.ranges().len(),
     })
 }
 

@@ -17,6 +17,10 @@ pub(super) const FIRST: u32 = 1;
 
 /// The bits of [`Match::AckOrReset`].
 pub(super) const ACK_OR_RESET: u8 = 0x14;
+/// The bits that [`Match::Syn`] looks at.
+pub(super) const SYN_AND_ACK: u8 = 0x12;
+/// The one among them that it requires.
+pub(super) const SYN: u8 = 0x02;
 /// The first word of a VXLAN header.
 pub(super) const VXLAN_FLAGS: u32 = 0x0800_0000;
 
@@ -107,16 +111,22 @@ impl<'a> Program<'a> {
                 self.compare(nft::CMP_GTE, &first.to_be_bytes());
                 self.compare(nft::CMP_LTE, &last.to_be_bytes());
             }
+            // The `nft` program also merges the two adjacent fields.
+            Match::BothPortsAre(port) => {
+                self.transport(0, 4);
+                self.equals(&port.to_be_bytes().repeat(2));
+            }
             Match::ToLoopbackDevice => {
                 self.meta(nft::META_OIF, FIRST);
                 self.equals(&1_u32.to_ne_bytes());
             }
             Match::AckOrReset => {
-                self.meta(nft::META_L4PROTO, FIRST);
-                self.equals(&[Protocol::Tcp.number()]);
-                self.transport(13, 1);
-                self.mask(&[ACK_OR_RESET]);
+                self.tcp_flags(ACK_OR_RESET);
                 self.differs(&[0]);
+            }
+            Match::Syn => {
+                self.tcp_flags(SYN_AND_ACK);
+                self.equals(&[SYN]);
             }
             Match::SocketIsWildcard(it) => self.socket_is(nft::SOCKET_WILDCARD, *it),
             Match::HasSocket => self.socket_is(nft::SOCKET_TRANSPARENT, false),
@@ -161,6 +171,14 @@ impl<'a> Program<'a> {
                 self.equals(&0_u32.to_ne_bytes());
             }
         }
+    }
+
+    /// Loads these flags of a TCP segment. The rule ends here for other protocols.
+    fn tcp_flags(&mut self, flags: u8) {
+        self.meta(nft::META_L4PROTO, FIRST);
+        self.equals(&[Protocol::Tcp.number()]);
+        self.transport(13, 1);
+        self.mask(&[flags]);
     }
 
     fn ct(&mut self, key: u32) {
@@ -331,6 +349,8 @@ impl<'a> Program<'a> {
             Verdict::Accept => nft::ACCEPT,
             Verdict::Drop => nft::DROP,
             Verdict::Goto(_) => nft::GOTO,
+            Verdict::Jump(_) => nft::JUMP,
+            Verdict::Return => nft::RETURN,
             Verdict::Label(label) => {
                 self.set_label(&label.bytes());
                 nft::ACCEPT
@@ -347,7 +367,7 @@ impl<'a> Program<'a> {
             data.nest(nft::IMMEDIATE_DATA, |inner| {
                 inner.nest(nft::VERDICT, |words| {
                     words.number(nft::VERDICT_CODE, code);
-                    if let Verdict::Goto(chain) = verdict {
+                    if let Verdict::Goto(chain) | Verdict::Jump(chain) = verdict {
                         words.text(nft::VERDICT_CHAIN, chain);
                     }
                 });
@@ -435,6 +455,7 @@ fn place(field: Field) -> Place {
             Some(family::IPV6),
         ),
         Field::Device => (Source::Meta(nft::META_IIF), 4, None),
+        Field::OutputDevice => (Source::Meta(nft::META_OIF), 4, None),
         Field::FrameDestination => (Source::Header(nft::LINK_HEADER, 0), 6, None),
     };
     Place {

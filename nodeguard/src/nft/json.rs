@@ -24,7 +24,7 @@ use nftables::types::{NfChainPolicy, NfChainType, NfFamily, NfHook};
 use serde_json::{Value, json};
 
 use super::NftError;
-use super::expressions::{ACK_OR_RESET, VXLAN_FLAGS};
+use super::expressions::{ACK_OR_RESET, SYN, SYN_AND_ACK, VXLAN_FLAGS};
 use super::netlink::comment_text;
 use super::text;
 use crate::ruleset::{
@@ -271,6 +271,10 @@ fn rule(chain: &'static str, rule: &Rule) -> NfListObject<'static> {
         Verdict::Goto(chain) => Statement::Goto(JumpTarget {
             target: chain.into(),
         }),
+        Verdict::Jump(chain) => Statement::Jump(JumpTarget {
+            target: chain.into(),
+        }),
+        Verdict::Return => Statement::Return(Some(stmt::Return {})),
     }));
     NfListObject::Rule(schema::Rule {
         family: NfFamily::INet,
@@ -331,17 +335,15 @@ fn condition(condition: &Match) -> Vec<Statement<'static>> {
             element(&Element::Spans(vec![[*first, *last].map(Datum::Port)])),
         ),
         Match::ToLoopbackDevice => (meta(MetaKey::Oif), Expression::String("lo".into())),
-        Match::AckOrReset => {
-            let bits = BinaryOperation::AND(
-                payload("tcp", "flags"),
-                Expression::Number(ACK_OR_RESET.into()),
-            );
-            return vec![matches(
-                Expression::BinaryOperation(Box::new(bits)),
-                Operator::NEQ,
-                "0",
-            )];
+        Match::AckOrReset => return vec![matches(tcp_flags(ACK_OR_RESET), Operator::NEQ, "0")],
+        Match::BothPortsAre(port) => {
+            let ports = [Field::SourcePort, Field::DestinationPort];
+            return ports
+                .iter()
+                .flat_map(|it| self::condition(&Match::Is(*it, Datum::Port(*port))))
+                .collect();
         }
+        Match::Syn => (tcp_flags(SYN_AND_ACK), Expression::Number(SYN.into())),
         Match::SocketIsWildcard(it) => (
             socket(SocketAttr::Wildcard),
             Expression::Number((*it).into()),
@@ -443,9 +445,15 @@ fn field(field: Field) -> Expression<'static> {
         Field::NextHeader => payload("ip6", "nexthdr"),
         Field::DeviceName => meta(MetaKey::Iifname),
         Field::IcmpV6Type => payload("icmpv6", "type"),
+        Field::OutputDevice => meta(MetaKey::Oif),
         Field::Device => meta(MetaKey::Iif),
         Field::FrameDestination => payload("ether", "daddr"),
     }
+}
+
+fn tcp_flags(flags: u8) -> Expression<'static> {
+    let bits = BinaryOperation::AND(payload("tcp", "flags"), Expression::Number(flags.into()));
+    Expression::BinaryOperation(Box::new(bits))
 }
 
 fn payload(protocol: &'static str, field: &'static str) -> Expression<'static> {

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use config::cluster::Monitoring;
 use config::guard::{
-    DevicePattern, Expose, GuardConfig, InboundMode, IpProtocol, PortRange, Protocol, Tunnel,
+    DenyList, DevicePattern, Expose, GuardConfig, InboundMode, IpProtocol, PortRange, Protocol,
+    Tunnel,
 };
 use config::net::IpRange;
 use config::ports;
@@ -50,6 +51,9 @@ pub struct Inbound {
     pub allow: Vec<IpRange>,
     /// Exceptions for DNS.
     pub name_servers: Vec<IpRange>,
+    /// Sources that may not reach the [`Inbound::deny_list_ports`].
+    #[serde(default, skip_serializing_if = "DenyList::is_empty")]
+    pub deny_list: DenyList,
 }
 
 /// The kind of device that a packet arrives on.
@@ -66,7 +70,7 @@ pub enum Link {
 }
 
 impl Inbound {
-    /// What the file asks for.
+    /// What the file asks for, without the deny list, which needs other files.
     #[must_use]
     pub fn of(config: &GuardConfig) -> Option<Self> {
         let inbound = config.inbound.clone()?;
@@ -101,6 +105,7 @@ impl Inbound {
             deny: config.pods.deny.clone(),
             allow: config.pods.allow.clone(),
             name_servers: config.pods.name_servers.clone(),
+            deny_list: DenyList::default(),
         })
     }
 
@@ -134,6 +139,26 @@ impl Inbound {
         let ssh = &self.access.ssh;
         [&[tcp("ssh", &ssh.ports, &ssh.from)], &self.expose[..]].concat()
     }
+
+    /// The TCP or UDP ports to which the deny list applies: those that are open to every address, except SSH's and the DHCP
+    /// client's. Published lists include private ranges, which must not cut off the operator or a source that is listed by name.
+    #[must_use]
+    pub fn deny_list_ports(&self, protocol: Protocol) -> Vec<PortRange> {
+        let spared = match protocol {
+            Protocol::Tcp => &self.access.ssh.ports[..],
+            Protocol::Udp => &[DHCP_PORT, DHCPV6_PORT],
+            Protocol::Sctp => return Vec::new(),
+        };
+        if self.deny_list.is_empty() {
+            return Vec::new();
+        }
+        let public = self.expose.iter().filter(|entry| {
+            entry.protocol == protocol.into() && entry.from.iter().any(|it| it.prefix() == 0)
+        });
+        let public = Vec::from_iter(public.flat_map(|it| it.ports.iter().copied()));
+        let spared = Vec::from_iter(spared.iter().copied().map(PortRange::single));
+        without(&public, &spared)
+    }
 }
 
 /// An entry for single TCP ports.
@@ -165,6 +190,37 @@ pub fn segments(entries: &[Expose], protocol: Protocol) -> Vec<(PortRange, Vec<I
         (!from.is_empty()).then_some((PortRange { first, last }, from))
     };
     starts.iter().zip(lasts).filter_map(segment).collect()
+}
+
+/// Whether any of the ranges contains the port.
+#[must_use]
+pub fn contains(ranges: &[PortRange], port: u16) -> bool {
+    ranges.iter().any(|it| it.contains(port))
+}
+
+/// The ports of `ranges` that are not in `holes`, as sorted ranges that neither overlap nor touch.
+#[must_use]
+pub fn without(ranges: &[PortRange], holes: &[PortRange]) -> Vec<PortRange> {
+    let borders = ranges
+        .iter()
+        .chain(holes)
+        .flat_map(|it| [Some(it.first), it.last.checked_add(1)]);
+    let (mut result, mut start) = (Vec::new(), None);
+    for port in BTreeSet::from_iter(borders.flatten()) {
+        if contains(ranges, port) && !contains(holes, port) {
+            start.get_or_insert(port);
+        } else if let Some(first) = start.take() {
+            result.push(PortRange {
+                first,
+                last: port - 1,
+            });
+        }
+    }
+    result.extend(start.map(|first| PortRange {
+        first,
+        last: u16::MAX,
+    }));
+    result
 }
 
 /// The protocol that an entry means for a source: `icmp` and `icmpv6` both stand for that of its IP version.

@@ -20,6 +20,12 @@ pub(super) fn arrival(policy: &Policy, inbound: &Inbound, packet: &Packet) -> Ve
     if way.link == Link::Internal {
         return Verdict::Pass(Pass::InternalDevice);
     }
+    let transport = packet.protocol.transport();
+    // Of TCP, only the packet that opens a connection is looked up. The daemon closes the connections that are open.
+    let is_tcp_reply = way.is_answer && transport == Some(Protocol::Tcp);
+    if !is_tcp_reply && transport.is_some_and(|it| policy.denies(source, it, packet.port)) {
+        return Verdict::Drop(Reason::DenyList);
+    }
     let node = policy.node_at(source);
     let is_on_path = super::is_on_path(policy, packet);
     let bypasses_tunnel = inbound.required_tunnel().is_some_and(|tunnel| {
@@ -51,7 +57,6 @@ pub(super) fn arrival(policy: &Policy, inbound: &Inbound, packet: &Packet) -> Ve
     if way.is_here && is_unreachable(packet) {
         return Verdict::Pass(Pass::IcmpError);
     }
-    let transport = packet.protocol.transport();
     let admits = |entry: &Expose| {
         let is_destination = match entry.to.is_empty() {
             true => way.is_here || way.is_to_group && transport.is_none(),

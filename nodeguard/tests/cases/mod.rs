@@ -115,11 +115,12 @@ impl Random {
 
     /// A `nodeguard.yaml`.
     pub(crate) fn config(&mut self) -> String {
+        let role = self.pick(&["master", "worker", "single", "edge"]);
         let mut text = format!(
             "cluster: acme\nnode: this\nrole: {}\naddresses: [10.0.0.11, 'fd00::11']\n\
              extra_ports: [{{name: exporter, port: 9100, protocol: tcp}}]\nreverse_path: {}\n\
              gateway_for: [{}]\npods:\n  ranges: [10.244.0.0/16, 'fd44::/16']\n",
-            self.pick(&["master", "worker", "single", "edge"]),
+            role,
             !self.one_in(4),
             self.pick(&["", "", "192.0.2.128/25, 10.0.0.12, '2001:db8:1::/64'"]),
         );
@@ -169,6 +170,17 @@ impl Random {
             text += &format!(
                 "    - {{{ports}{to}protocol: {protocol}, from: {}}}\n",
                 self.ranges()
+            );
+        }
+        if role == "edge" && !self.one_in(4) {
+            // Like published lists, it includes the ranges of the node's own networks.
+            let denied = [self.address(OUTSIDE[0]), self.address(OUTSIDE[1])];
+            text += &format!(
+                "    - {{ports: [22, 443], from: [0.0.0.0/0, '::/0']}}
+    - {{ports: [53-443], protocol: udp, from: [0.0.0.0/0]}}
+  deny: {{ranges: [10.0.0.0/8, 192.0.2.0/24, 'fd00::/8', '2001:db8::/47', '{}', '{}']}}\n",
+                IpRange::around(denied[0], 29),
+                IpRange::around(denied[1], 125),
             );
         }
         text
@@ -276,7 +288,9 @@ routers:
 pub(crate) fn policy(config: &str) -> Policy {
     let config = GuardConfig::parse(config, "nodeguard.yaml".as_ref()).unwrap();
     let peers = PeerFile::parse(&peers(config.role.as_str()), "peers.yaml".as_ref()).unwrap();
+    let denied = config.inbound.iter().flat_map(|it| it.deny.ranges.clone());
     Loaded {
+        deny_list: Vec::from_iter(denied).into(),
         config,
         peers: vec![("peers.yaml".into(), peers)],
         ignored: Vec::new(),
@@ -320,6 +334,9 @@ pub(crate) fn bpf_must_drop(policy: &Policy, packet: &Packet) -> bool {
         };
     let is_outsider =
         policy.node_at(packet.source).is_none() && !within(&policy.pods, packet.source);
+    if reason == Reason::DenyList {
+        return is_outsider && way.link == Link::Uplink;
+    }
     let is_denied = reason == Reason::ClusterRange
         || way.is_here
             && !is_open_elsewhere

@@ -9,6 +9,7 @@ mod bpf_scene;
 mod cases;
 mod conntrack;
 mod datagrams;
+mod deny_list;
 mod files;
 #[path = "../../../nodeguard/tests/frames/mod.rs"]
 #[allow(dead_code, reason = "not every test needs all of it")]

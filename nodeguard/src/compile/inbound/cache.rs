@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use super::super::{chain, goto, is_numbered, is_to_loopback, rule};
 use super::NODE_WAY;
 use crate::policy::Policy;
-use crate::ruleset::{Datum, Element, Field, Label, Match, Ruleset, Verdict};
+use crate::ruleset::{Datum, Field, Label, Match, Ruleset, Verdict};
 use crate::surroundings::Surroundings;
 
 /// Accepts the packet and caches that.
@@ -78,13 +78,7 @@ fn hash(ruleset: &Ruleset, device: u32) -> u64 {
     let mut hasher = DefaultHasher::new();
     (device, format!("{:?}", ruleset.chains)).hash(&mut hasher);
     for set in &ruleset.sets {
-        set.name.hash(&mut hasher);
-        for element in &set.elements {
-            match element {
-                Element::Value(data) => data.hash(&mut hasher),
-                other => format!("{other:?}").hash(&mut hasher),
-            }
-        }
+        (set.name, &set.elements).hash(&mut hasher);
     }
     hasher.finish()
 }

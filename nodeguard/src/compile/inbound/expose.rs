@@ -7,7 +7,6 @@ use config::guard::{Expose, Protocol};
 use config::net::IpRange;
 
 use super::super::in_set;
-use super::super::sets::outermost;
 use super::sets::{ADDRESS, intervals};
 use super::{ADMIT, DESTINATION, Pair, SOURCE, both, cache, is, pair, rules};
 use crate::policy::inbound::{Inbound, protocol_for, segments};
@@ -120,7 +119,7 @@ impl Group {
         let mut elements = BTreeSet::new();
         for (destination, entries) in self.by_destination(entries) {
             for (service, sources) in self.by_service(&entries) {
-                for source in outermost(&sources) {
+                for source in IpRange::outermost(sources) {
                     let mut spans = vec![bounds(&source).map(address), service];
                     spans.extend(destination.map(|it| it.map(address)));
                     elements.insert(Element::Spans(spans));

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use config::guard::{DevicePattern, IpProtocol, Protocol};
+use config::guard::{DevicePattern, IpProtocol, PortRange, Protocol};
 use config::net::IpRange;
 
 use super::super::sets::{MOST_WAYS, TOLD, address_sets, datum, port_set, range_sets};
-use super::{DENIALS, Untracked, expose, pair};
+use super::{DENIALS, Untracked, deny_list, expose, pair};
 use crate::policy::Policy;
 use crate::policy::inbound::{
-    DISCOVERY_TYPES, DNS_PORT, ICMPV6_UNREACHABLE, Inbound, link_local, within,
+    DISCOVERY_TYPES, DNS_PORT, ICMPV6_UNREACHABLE, Inbound, link_local, within, without,
 };
 use crate::ruleset::{Datum, Element, KeyPart, Memory, Set};
 use crate::surroundings::Surroundings;
@@ -64,6 +64,7 @@ pub(in super::super) fn sets(
         sets.extend(range_sets(names, ranges));
     }
     sets.extend(expose::sets(inbound));
+    sets.extend(deny_list::sets(inbound));
     // Link-local addresses come and go with the pods.
     let mut own = Vec::from_iter(around.addresses.iter().copied());
     own.retain(|it| !it.is_loopback() && !within(&cluster, *it) && !within(&link_local(), *it));
@@ -113,6 +114,12 @@ pub(super) fn intervals(name: &'static str, key: &[KeyPart], elements: BTreeSet<
         elements: elements.into_iter().collect(),
         ..Set::of(name, key, [])
     }
+}
+
+pub(super) fn port_ranges(name: &'static str, ranges: &[PortRange]) -> Set {
+    let span = |it: &PortRange| Element::Spans(vec![[it.first, it.last].map(Datum::Port)]);
+    let spans = without(ranges, &[]).iter().map(span).collect();
+    intervals(name, &[KeyPart::Port], spans)
 }
 
 /// The fast path of peers that may reach only some ports: routers, and the tunnels of nodes.

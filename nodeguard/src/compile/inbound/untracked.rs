@@ -11,12 +11,12 @@ use config::ports;
 
 use super::super::sets::datum;
 use super::super::{chain, filter, goto, in_set, is_to_loopback, rule};
-use super::sets::{ADDRESS, intervals};
+use super::sets::{ADDRESS, port_ranges};
 use super::{DESTINATION, Pair, SOURCE, both, is, pair, rules};
 use crate::policy::Policy;
-use crate::policy::inbound::Inbound;
+use crate::policy::inbound::{Inbound, contains, without};
 use crate::ruleset::Verdict::{Accept, Untrack};
-use crate::ruleset::{Chain, Datum, Element, Field, Hook, KeyPart, Match, Rule, Set};
+use crate::ruleset::{Chain, Datum, Field, Hook, KeyPart, Match, Rule, Set};
 use crate::surroundings::{OtherFirewall, Surroundings};
 
 /// `raw`: after defragmentation (-400), and before connection tracking (-200).
@@ -128,22 +128,14 @@ impl Untracked {
 
     /// `own` are the addresses that get a fast path.
     pub(super) fn sets(&self, policy: &Policy, inbound: &Inbound, own: &[IpAddr]) -> Vec<Set> {
-        let ports = |name, ranges: &[PortRange]| {
-            let span = |it: &PortRange| Element::Spans(vec![[it.first, it.last].map(Datum::Port)]);
-            intervals(
-                name,
-                &[KeyPart::Port],
-                without(ranges, &[]).iter().map(span).collect(),
-            )
-        };
         let tunnels = policy
             .vxlan_ports()
             .chain(policy.tunnel().map(|it| it.port));
         let mut sets = vec![
-            ports("notrack_tcp", &self.tcp),
-            ports("notrack_udp", &self.udp),
-            ports("notrack_clients", &self.clients),
-            ports(
+            port_ranges("notrack_tcp", &self.tcp),
+            port_ranges("notrack_udp", &self.udp),
+            port_ranges("notrack_clients", &self.clients),
+            port_ranges(
                 "notrack_tcp_sources",
                 &[&self.tcp[..], &self.clients].concat(),
             ),
@@ -318,32 +310,4 @@ fn is_open_to_all(entry: &Expose, policy: &Policy) -> bool {
             .any(|range| range.prefix() == 0 && range.contains(own))
     };
     policy.own_addresses().all(is_open)
-}
-
-fn contains(ranges: &[PortRange], port: u16) -> bool {
-    ranges.iter().any(|it| it.contains(port))
-}
-
-/// The ports of `ranges` that are not in `holes`, as sorted ranges that neither overlap nor touch.
-fn without(ranges: &[PortRange], holes: &[PortRange]) -> Vec<PortRange> {
-    let borders = ranges
-        .iter()
-        .chain(holes)
-        .flat_map(|it| [Some(it.first), it.last.checked_add(1)]);
-    let (mut result, mut start) = (Vec::new(), None);
-    for port in BTreeSet::from_iter(borders.flatten()) {
-        if contains(ranges, port) && !contains(holes, port) {
-            start.get_or_insert(port);
-        } else if let Some(first) = start.take() {
-            result.push(PortRange {
-                first,
-                last: port - 1,
-            });
-        }
-    }
-    result.extend(start.map(|first| PortRange {
-        first,
-        last: u16::MAX,
-    }));
-    result
 }

@@ -62,6 +62,7 @@ pub fn policy(node: Place, pod_ports: &[u16]) -> Result<Policy> {
             PeerFile::parse(&peers, &file).map_err(|errors| anyhow!("{errors}\n{peers}"))?,
         )],
         ignored: Vec::new(),
+        deny_list: config::guard::DenyList::default(),
     };
     Ok(loaded.policy())
 }
