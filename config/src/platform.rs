@@ -16,6 +16,7 @@ use crate::broker::login::groups;
 use crate::broker::{BrokerConfig, PlansFile, Program};
 use crate::cluster::{ClusterSpec, Firewall, Host, Maintenance, ReadHost, SshDefaults};
 use crate::error::{ConfigErrors, InvalidValue};
+use crate::guard::DenySources;
 use crate::net::IpRange;
 use crate::net::kinds::{host_name, ip_range, label};
 use crate::plans::Plan;
@@ -53,6 +54,8 @@ pub struct PlatformSpec {
     pub accounts: Vec<Account>,
     /// Who may reach the route registry, besides the edge hosts and the pool.
     pub registry_from: Option<Vec<IpRange>>,
+    /// Sources that may not reach the routers' public ports.
+    pub deny: DenySources,
     /// The whole file as it is written, from which a plan lists the changed fields.
     pub document: serde_json::Value,
 }
@@ -188,6 +191,12 @@ impl Mapping for PlatformSpec {
              Default: private addresses; on a platform that 0.2.0 (`9c1b885`) installed, any address.",
             list(ip_range()).of_length(0..=1000),
         );
+        let deny = f.defaulted(
+            "deny",
+            "Sources whose packets to the routers' public ports are dropped before any handshake.",
+            mapping::<DenySources>(),
+            json!({}),
+        );
         let maintenance = f.defaulted(
             "maintenance",
             "How `provisioner platform maintain` patches each edge host.",
@@ -299,6 +308,7 @@ impl Mapping for PlatformSpec {
             provider: provider?,
             accounts: values(accounts?),
             registry_from: registry_from?,
+            deny: deny?,
             document: f.to_json(),
         };
         listeners::check(f, &spec);

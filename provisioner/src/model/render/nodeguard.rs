@@ -7,7 +7,7 @@ use agent::component::{Component, Probe, Trace};
 use agent::isolation::Stage;
 use agent::layout;
 use config::cluster::Monitoring;
-use config::guard::{Expose, INTERNAL_DEVICES, InboundMode, Role};
+use config::guard::{DenyList, Expose, INTERNAL_DEVICES, InboundMode, Role};
 use config::ports::{API_SERVER, CONTROLLERS, FLANNEL_VXLAN, KUBELET, SCHEDULER};
 use serde_json::{Value, json};
 
@@ -18,6 +18,8 @@ use super::{Context, at, empty, item, live, registrar, unit, unit_file, wireguar
 pub const UNIT: &str = "nodeguard.service";
 pub(crate) const CONFIG: &str = "/etc/nodeguard/nodeguard.yaml";
 pub(crate) const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
+const DENY_DIRECTORY: &str = "/etc/nodeguard/deny.d";
+const DENY_LIST: &str = "/etc/nodeguard/deny.d/platform.txt";
 /// How long a guard waits for a new SSH connection before it rolls a change back.
 pub(crate) const CONFIRM_SECONDS: u64 = 60;
 /// The isolated ports that pods may reach. These servers authenticate their clients.
@@ -70,25 +72,29 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         config["metrics"] = at(host.address, Monitoring::GUARD_PORT).into();
         config["metrics_allow"] = json!(monitoring.from);
     }
+    let mut files = vec![item("nodeguard")];
+    // The list is written before the configuration that names it.
+    files.extend(deny_list(context).map(|list| live(DENY_LIST, list.to_string())));
+    files.extend([
+        live(CONFIG, yaml::document(&config)),
+        live(PEERS, peers(context)),
+        unit_file(
+            "nodeguard-boot.service",
+            unit::ours(include_str!(
+                "../../../../nodeguard/systemd/nodeguard-boot.service"
+            )),
+        ),
+        unit_file(
+            UNIT,
+            // Enabled and disabled together.
+            unit::ours(include_str!(
+                "../../../../nodeguard/systemd/nodeguard.service"
+            )) + "Also=nodeguard-boot.service\n",
+        ),
+    ]);
     Component {
-        files: vec![
-            item("nodeguard"),
-            live(CONFIG, yaml::document(&config)),
-            live(PEERS, peers(context)),
-            unit_file(
-                "nodeguard-boot.service",
-                unit::ours(include_str!(
-                    "../../../../nodeguard/systemd/nodeguard-boot.service"
-                )),
-            ),
-            unit_file(
-                UNIT,
-                // Enabled and disabled together.
-                unit::ours(include_str!(
-                    "../../../../nodeguard/systemd/nodeguard.service"
-                )) + "Also=nodeguard-boot.service\n",
-            ),
-        ],
+        files,
+        prunes: Some(DENY_DIRECTORY),
         unit: Some(UNIT),
         // It succeeds once the files are active; `nodeguard status` also minds what could be better.
         ready: Some(Probe::Command(command(&reload))),
@@ -108,6 +114,10 @@ pub(crate) fn peer_list(context: &Context<'_>) -> Component {
         commands: vec![command(&["reload", "--force"])],
         ..empty("peer list")
     }
+}
+
+fn deny_list<'a>(context: &Context<'a>) -> Option<&'a DenyList> {
+    context.platform?.deny_list(context.host)
 }
 
 /// With an older bundle, an edge host is guarded as a master.
@@ -171,6 +181,9 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
     }
     inbound["ssh"] = ssh;
     inbound["expose"] = own.chain(scrapers).chain(public).chain(broker).collect();
+    if deny_list(context).is_some() {
+        inbound["deny"] = json!({"files": [DENY_LIST]});
+    }
     inbound["confirm_within"] = format!("{CONFIRM_SECONDS}s").into();
     let devices = &spec.firewall.internal_devices;
     if !devices.is_empty() {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use agent::component::{Authority, Certificate, Component, File, Shared, Trace};
 use agent::layout;
 use config::cluster::Host;
+use config::guard::DenyList;
 use config::net::IpRange;
 use config::platform::{FILES, PlatformSpec};
 use config::ports::{self, ETCD_CLIENT};
@@ -92,6 +93,8 @@ pub(crate) struct Source {
     /// The paths of the files in each of those directories.
     pub(crate) bundle_files: BTreeMap<String, Vec<String>>,
     pub(crate) router_ca: String,
+    /// The ranges of `deny` and of its files.
+    pub(crate) deny_list: DenyList,
     /// Whether that bundle's broker has the setting `generation`.
     pub(crate) has_generation: bool,
     /// Whether it has `fleet unbind`.
@@ -205,6 +208,12 @@ impl Platform {
             .chain(has_http3.then(|| json!({"protocol": "udp", "ports": [443], "from": ANY})))
             .chain(registry.map(|it| json!({"ports": [REGISTRY_PORT], "from": it})))
             .collect()
+    }
+
+    /// The deny list of a host's node guard, if it has one.
+    pub(super) fn deny_list(&self, host: &Host) -> Option<&DenyList> {
+        let list = &self.source.deny_list;
+        (self.has_router(host) && !list.is_empty()).then_some(list)
     }
 
     /// `None`: any source.

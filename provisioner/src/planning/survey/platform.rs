@@ -23,6 +23,7 @@ use anyhow::{Context as _, Result, ensure};
 use config::broker::parse_settings;
 use config::cluster::ClusterSpec;
 use config::platform::PlatformSpec;
+use daemon::files::read_deny_list;
 use linking::capability::Capability;
 
 use super::{Found, Wanted};
@@ -65,6 +66,8 @@ impl Wanted {
         spec.uploads()
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;
         check_recipients(&spec)?;
+        let deny_list =
+            read_deny_list(&spec.deny).map_err(|errors| anyhow::anyhow!(errors.report()))?;
         for release in &catalog.releases {
             Wanted::check_bundle(&ClusterSpec {
                 version: release.kubernetes,
@@ -118,6 +121,11 @@ impl Wanted {
             "the Gatehouse binaries in {} are too old for `internal` and `backups`: create a new bundle",
             path.display()
         );
+        ensure!(
+            spec.deny.is_empty() || !bundle.binary_lacks("nodeguard", Capability::DenyList),
+            "the node guard in {} is too old for `deny`: create a new bundle, or remove the setting",
+            path.display()
+        );
         let router = &spec.router.value;
         for (is_set, capability, field) in [
             (router.https.http3, Capability::Http3, "https.http3"),
@@ -154,6 +162,7 @@ impl Wanted {
             own_bundle,
             bundle_files,
             router_ca,
+            deny_list,
             has_generation,
             has_unbind,
             has_replication,

@@ -27,6 +27,21 @@ edit 's/reboot-required]/&, timeout: 20m/'
 expect 2 'maintenance.timeout: 20m (is rolled out to the cluster' provisioner platform plan --file edited.yaml
 osb GET shop
 
+# A denied visitor gets no connection, and the operator at the same address keeps SSH and the platform.
+no_request_failed
+awk 'BEGIN { for (n = 0; n < 100000; n++) printf "32.%d.%d.%d/30\n", n / 8192, n / 32 % 256, n % 32 * 8 }' >blocklist.txt
+edit '1i deny: {ranges: [10.0.0.0/8], files: [blocklist.txt]}'
+expect 0 'deny.ranges: 100001 ' apply_edited
+expect 28 '' page
+expect 0 deny-list ssh edge-1 /opt/gatehouse/bin/nodeguard status
+expect 0 'Nothing to do' provisioner platform plan --file edited.yaml
+expect 0 '' provisioner platform status --file edited.yaml
+echo '<html>' >>blocklist.txt
+expect 1 'blocklist.txt:100001:1' apply_edited
+apply
+expect 2 'No such file' ssh edge-1 ls /etc/nodeguard/deny.d/platform.txt
+start_traffic
+
 # A locked account keeps its clusters and its password. A colleague's old file does not undo that.
 edit 's/{name: admin}, {name: idle}/{name: admin, locked: true}/'
 expect 0 '- accounts.idle' apply_edited

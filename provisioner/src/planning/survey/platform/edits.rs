@@ -45,6 +45,12 @@ pub(crate) fn fields(source: &Source) -> Fields {
     let firewall = &spec.edge.firewall;
     let exposed = (!firewall.expose.is_empty()).then_some(&firewall.expose);
     let is_default_bundle = source.bundles.last() == Some(&source.own_bundle);
+    // The list can be long, and its files have other paths on other operators' machines.
+    let deny_list = &source.deny_list;
+    let deny = json!({
+        "ranges": (!deny_list.is_empty()).then(|| format!("{} ({})", deny_list.ranges().len(), digest(&deny_list.to_string()))),
+        "files": null,
+    });
     let normalized = json!({
         "zone": null,
         "ssh": null,
@@ -61,6 +67,7 @@ pub(crate) fn fields(source: &Source) -> Fields {
         "provider": spec.provider.as_ref().map(|it| &it.fields),
         "firewall": overlay(&written["firewall"], json!({"ssh_from": firewall.ssh_from, "expose": exposed})),
         "registry_from": spec.registry_from,
+        "deny": overlay(&written["deny"], deny),
     });
     let mut fields = Fields::new();
     flatten("", &overlay(written, normalized), &mut fields);
@@ -233,6 +240,8 @@ mod tests {
                 &["firewall.internal_devices", "firewall.mode"],
             ),
             ("maintenance: {command: [secret]}", &["maintenance.command"]),
+            ("deny: {ranges: [192.0.2.0/24]}", &["deny.ranges"]),
+            ("deny: {ranges: []}", &[]),
             ("firewall: {}", &[]),
         ] {
             assert_eq!(changed_fields(&with(""), &with(more)), expected, "{more}");

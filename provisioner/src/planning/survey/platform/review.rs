@@ -180,6 +180,14 @@ impl Review<'_> {
                 );
             }
         }
+        let has_public_registry = spec.registry_from.is_none() && !self.record.has_private_registry;
+        if has_public_registry && !self.source.deny_list.is_empty() {
+            report(
+                "deny",
+                true,
+                "the route registry is open to every address, so the deny list could cut the clusters off from it: set `registry_from`".to_owned(),
+            );
+        }
         let had_pool = self.record.fields.keys().any(|it| it.starts_with("pool."));
         let is_new_provider = !self.record.fields.is_empty() && had_pool != spec.pool.is_some();
         let is_new_service = edits::differences(self.record, self.fields)

@@ -53,6 +53,7 @@ fn released(hosts: &[u8]) -> Arc<Source> {
 pub(crate) fn source_of(text: &str) -> Arc<Source> {
     let spec = PlatformSpec::parse(text, Path::new("platform.yaml")).unwrap();
     Arc::new(Source {
+        deny_list: spec.deny.ranges.clone().into(),
         spec,
         files: BTreeMap::new(),
         bundles: vec![format!("{BUNDLES}/1")],

@@ -192,3 +192,18 @@ fn groups_reach_the_broker_and_a_new_client_secret_restarts_it() {
         ["staff"]
     );
 }
+
+#[test]
+fn a_deny_list_is_refused_while_it_would_apply_to_the_route_registry() {
+    let is_refused = |has_private_registry, more: &str| {
+        let record = Record {
+            has_private_registry,
+            ..installed()
+        };
+        let text = format!("{FILE}deny: {{ranges: [10.0.0.0/8]}}\n{more}");
+        review(&record, &text, |it| !it.problems().is_empty())
+    };
+    assert!(is_refused(false, ""));
+    assert!(!is_refused(false, "registry_from: [10.0.7.0/24]"));
+    assert!(!is_refused(true, ""));
+}
