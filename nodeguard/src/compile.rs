@@ -125,7 +125,10 @@ fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
     let mut forward = Vec::new();
     if let Some(it) = &policy.inbound {
         chains.extend(inbound::chains(policy, it, around, prerouting));
-        (prerouting, forward) = (inbound::prerouting(policy, it), inbound::forward(it));
+        (prerouting, forward) = (
+            inbound::prerouting(policy, it),
+            inbound::forward(policy, it),
+        );
     }
     forward.push(rule("forward-isolated-port", is_isolated, goto("towards")));
     chains.extend([

@@ -8,9 +8,11 @@ mod deny_list;
 mod expose;
 mod host_ports;
 mod sets;
+mod tunnels;
 mod untracked;
 
 use config::guard::{IpProtocol, Protocol, Role, Tunnel};
+use config::net::IpRange;
 use config::pod_network::BRIDGE;
 
 pub use host_ports::pinned;
@@ -108,14 +110,14 @@ pub(super) fn prerouting(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
     }
     // Most of a worker's packets are those of its pods, inside or outside a tunnel.
     if policy.role.is_worker() {
+        rules.extend(used(both(rules!("tunnel-way"), Verdict::Accept, |it| {
+            vec![is(Protocol::Udp), by_port(it)]
+        })));
         for (name, device) in [("pod-way-bridge", BRIDGE), ("pod-way-vxlan", "flannel.1")] {
             if inbound.link(device) == Link::Internal {
                 rules.push(rule(name, [Match::DeviceNamed(device.to_owned())], ADMIT));
             }
         }
-        rules.extend(used(both(rules!("tunnel-way"), Verdict::Accept, |it| {
-            vec![Match::Untracked, by_port(it)]
-        })));
     }
     rules.extend(used(by_ways(NODE_WAY).map(|way| Rule {
         verdict: Some(cache::ACCEPT),
@@ -140,8 +142,16 @@ pub(super) fn prerouting(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
 }
 
 /// The first rules of the base chain of `forward`.
-pub(super) fn forward(inbound: &Inbound) -> Vec<Rule> {
-    let mut rules = Vec::from(both(rules!("to-link-local"), goto("restricted"), |it| {
+pub(super) fn forward(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
+    // Most forwarded packets are for a pod. No later rule drops those, unless a node has an address in the pods' range.
+    let is_only_pods = |range: &&IpRange| policy.node_addresses().all(|it| !range.contains(it));
+    let mut rules = Vec::new();
+    for (family, name) in rules!("to-pod-way").into_iter().enumerate() {
+        let mut ranges = policy.pods.iter().filter(is_only_pods);
+        let range = ranges.find(|it| usize::from(it.base().is_ipv6()) == family);
+        rules.extend(range.map(|it| rule(name, [Match::DestinationIn(*it)], Verdict::Accept)));
+    }
+    rules.extend(both(rules!("to-link-local"), goto("restricted"), |it| {
         vec![Match::DestinationIn(link_local()[it])]
     }));
     if !inbound.deny.is_empty() {
@@ -188,7 +198,7 @@ pub(super) fn chains(
     if policy.role.is_worker() {
         all.extend(host_ports::chains());
     }
-    all.extend(Untracked::of(policy, around).chains(policy));
+    all.extend(Untracked::of(policy, around).chains(policy, around));
     all
 }
 

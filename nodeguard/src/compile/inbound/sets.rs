@@ -72,7 +72,7 @@ pub(in super::super) fn sets(
         pair!("ways_local"),
         own.iter().copied().map(IpRange::single).collect(),
     ));
-    sets.extend(Untracked::of(policy, around).sets(policy, inbound, &own));
+    sets.extend(Untracked::of(policy, around).sets(inbound, &own));
     sets.extend(port_ways(policy, inbound, around));
     for (it, address) in ADDRESS.into_iter().enumerate() {
         let key = [address, address, KeyPart::Protocol, KeyPart::Port];

@@ -12,7 +12,7 @@ use config::ports;
 use super::super::sets::datum;
 use super::super::{chain, filter, goto, in_set, is_to_loopback, rule};
 use super::sets::{ADDRESS, port_ranges};
-use super::{DESTINATION, Pair, SOURCE, both, is, pair, rules};
+use super::{DESTINATION, both, is, pair, rules, tunnels};
 use crate::policy::Policy;
 use crate::policy::inbound::{Inbound, contains, without};
 use crate::ruleset::Verdict::{Accept, Untrack};
@@ -127,10 +127,7 @@ impl Untracked {
     }
 
     /// `own` are the addresses that get a fast path.
-    pub(super) fn sets(&self, policy: &Policy, inbound: &Inbound, own: &[IpAddr]) -> Vec<Set> {
-        let tunnels = policy
-            .vxlan_ports()
-            .chain(policy.tunnel().map(|it| it.port));
+    pub(super) fn sets(&self, inbound: &Inbound, own: &[IpAddr]) -> Vec<Set> {
         let mut sets = vec![
             port_ranges("notrack_tcp", &self.tcp),
             port_ranges("notrack_udp", &self.udp),
@@ -138,11 +135,6 @@ impl Untracked {
             port_ranges(
                 "notrack_tcp_sources",
                 &[&self.tcp[..], &self.clients].concat(),
-            ),
-            Set::of(
-                "notrack_tunnels",
-                &[KeyPart::Port],
-                tunnels.map(|it| vec![Datum::Port(it)]),
             ),
         ];
         for family in [0, 1] {
@@ -178,7 +170,7 @@ impl Untracked {
     }
 
     /// Always the same chains, with only the rules that can match.
-    pub(super) fn chains(&self, policy: &Policy) -> [Chain; 3] {
+    pub(super) fn chains(&self, policy: &Policy, around: &Surroundings) -> [Chain; 3] {
         let to = |set| in_set([Field::DestinationPort], set);
         let from = |set| in_set([Field::SourcePort], set);
         let (mut incoming, mut outgoing, mut replies) = (Vec::new(), Vec::new(), Vec::new());
@@ -234,16 +226,8 @@ impl Untracked {
             outgoing.push(rule("notrack-loopback", [Match::ToLoopbackDevice], Untrack));
         }
         if self.has_tunnels {
-            incoming.extend(tunnels(
-                policy,
-                SOURCE,
-                [rules!("notrack-vxlan-in"), rules!("notrack-tunnel-in")],
-            ));
-            outgoing.extend(tunnels(
-                policy,
-                DESTINATION,
-                [rules!("notrack-vxlan-out"), rules!("notrack-tunnel-out")],
-            ));
+            incoming.extend(tunnels::untracking(policy, around, &tunnels::INCOMING));
+            outgoing.extend(tunnels::untracking(policy, around, &tunnels::OUTGOING));
         }
         [
             chain("notrack-reply", None, replies),
@@ -269,28 +253,6 @@ pub(super) fn edge_rules() -> Vec<Rule> {
         Match::DestinationIsLocal,
     ];
     rules.push(rule("untracked-reply", is_reply, Accept));
-    rules
-}
-
-/// VXLAN and WireGuard between nodes. The destination port alone could be one that a masquerade has picked.
-fn tunnels(policy: &Policy, peer: [Field; 2], names: [Pair; 2]) -> Vec<Rule> {
-    let signs = [
-        policy.vxlan_ports().next().map(|_| Match::VxlanHeader),
-        policy
-            .tunnel()
-            .map(|it| Match::Is(Field::SourcePort, Datum::Port(it.port))),
-    ];
-    let families = BTreeSet::from_iter(policy.own_addresses().map(|it| usize::from(it.is_ipv6())));
-    let mut rules = Vec::new();
-    for family in families {
-        for (names, sign) in names.iter().zip(signs.clone()) {
-            let is_to_port = in_set([Field::DestinationPort], "notrack_tunnels");
-            let is_node = in_set([peer[family]], pair!("nodes")[family]);
-            rules.extend(
-                sign.map(|it| rule(names[family], [is(Udp), it, is_to_port, is_node], Untrack)),
-            );
-        }
-    }
     rules
 }
 
