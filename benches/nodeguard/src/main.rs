@@ -6,6 +6,7 @@
 mod cell;
 mod change;
 mod contender;
+mod deny_list;
 mod frames;
 mod idle;
 mod kernel;
@@ -53,7 +54,7 @@ pub(crate) struct Bench {
     /// Skip policy changes and idle daemons.
     #[arg(long)]
     no_changes: bool,
-    /// Measure only the TCP round trips.
+    /// Measure only the round trips and the deny list.
     #[arg(long, conflicts_with_all = ["groups", "contender"])]
     only_paths: bool,
     /// Directory for nodeguard-cost.md and nodeguard-cost.json, instead of docs/results and target/results.

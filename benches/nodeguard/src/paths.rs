@@ -1,6 +1,6 @@
 //! The CPU time of a TCP round trip with each firewall, on the paths of a provisioned platform.
 
-mod hosts;
+pub(crate) mod hosts;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -17,7 +17,7 @@ use self::hosts::{Firewall, Hosts};
 use crate::window::claim;
 
 /// Bursts of each firewall in a round.
-const BURSTS: usize = 30;
+pub(crate) const BURSTS: usize = 30;
 /// Round trips of a burst.
 const TRIPS: u32 = 100;
 
@@ -96,7 +96,7 @@ fn round(path: Path, connections: &[[TcpStream; 2]], core: usize) -> Result<Roun
     for (number, times) in bursts.iter_mut().enumerate() {
         for turn in 0..times.len() {
             let index = (number + turn) % times.len();
-            times[index] = burst(&connections[index])?;
+            times[index] = burst(|| tcp_round_trip(&connections[index]))?;
         }
     }
     let median = |value: fn([f64; 3]) -> f64| {
@@ -113,15 +113,20 @@ fn round(path: Path, connections: &[[TcpStream; 2]], core: usize) -> Result<Roun
     })
 }
 
-/// Microseconds per round trip. The sender's thread also runs the receiver's softirq.
-fn burst([client, server]: &[TcpStream; 2]) -> Result<f64> {
+/// Microseconds per exchange. The sender's thread also runs the receiver's softirq.
+pub(crate) fn burst(exchange: impl Fn() -> Result<()>) -> Result<f64> {
     let now = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
     let began = now()?;
     for _ in 0..TRIPS {
-        for (mut from, mut to) in [(client, server), (server, client)] {
-            from.write_all(b"x")?;
-            to.read_exact(&mut [0])?;
-        }
+        exchange()?;
     }
     Ok((now()? - began).as_secs_f64() * 1e6 / f64::from(TRIPS))
+}
+
+pub(crate) fn tcp_round_trip([client, server]: &[TcpStream; 2]) -> Result<()> {
+    for (mut from, mut to) in [(client, server), (server, client)] {
+        from.write_all(b"x")?;
+        to.read_exact(&mut [0])?;
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::cell::{Cell, Group};
 use crate::change::Change;
 use crate::contender::Contender;
+use crate::deny_list::DenyListCost;
 use crate::idle::Idle;
 use crate::paths::RoundTrip;
 
@@ -24,6 +25,7 @@ pub(crate) struct Record {
     pub(crate) windows: Vec<Window>,
     pub(crate) discarded: Vec<Discarded>,
     pub(crate) round_trips: Vec<RoundTrip>,
+    pub(crate) deny_list: Vec<DenyListCost>,
     pub(crate) changes: Vec<Change>,
     pub(crate) idle: Vec<Idle>,
 }

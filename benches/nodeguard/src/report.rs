@@ -8,6 +8,7 @@ use harness::bench::statistics::{Spread, paired_ratios, shown};
 use crate::cell::{Group, Scenario};
 use crate::change::{Change, Method, Operation, SIZES};
 use crate::contender::Contender;
+use crate::deny_list::{DenyListCost, Exchange};
 use crate::paths::{Path, RoundTrip};
 use crate::record::Record;
 use crate::summary::{CellSummary, ROUNDS_FOR_A_VERDICT};
@@ -24,6 +25,7 @@ pub(crate) fn document(record: &Record) -> String {
         record,
         &[
             write_paths,
+            write_deny_list,
             write_dropped_datagrams,
             write_summary,
             write_method,
@@ -35,7 +37,7 @@ pub(crate) fn document(record: &Record) -> String {
 
 /// The tables alone, for the terminal.
 pub(crate) fn tables(record: &Record) -> String {
-    let text = render(String::new(), record, &[write_paths]);
+    let text = render(String::new(), record, &[write_paths, write_deny_list]);
     if record.windows.is_empty() {
         return text;
     }
@@ -146,6 +148,39 @@ between pods is at most {POD_GOAL}.
 One thread runs both ends, and the firewalls take turns in short bursts. Pods reach each other through a bridge, VXLAN and a second
 VXLAN device in place of WireGuard, so encryption is not included. Both workers have the firewall, and always kube-proxy's NAT.
 ")
+}
+
+fn write_deny_list(text: &mut String, record: &Record) -> fmt::Result {
+    if record.deny_list.is_empty() {
+        return Ok(());
+    }
+    writeln!(text, "## Deny list
+
+CPU time of a visitor who is not on the list, in µs, at an edge host without a list and at one with 100,000 IPv4 ranges. It is measured
+like the round trips, and includes both ends. There is one visitor, so the lookups hit the processor's cache.
+
+| Exchange | No list | With the list | Ratio |
+|---|---|---|---|")?;
+    for exchange in Exchange::ALL {
+        let of = |value: fn(&DenyListCost) -> f64| {
+            Spread::of(
+                record
+                    .deny_list
+                    .iter()
+                    .filter(|it| it.exchange == exchange)
+                    .map(value),
+            )
+        };
+        writeln!(
+            text,
+            "| {} | {} | {} | {} |",
+            exchange.title(),
+            maybe(of(|it| it.without_us), 1),
+            maybe(of(|it| it.with_us), 1),
+            maybe(of(|it| it.ratio), 2),
+        )?;
+    }
+    writeln!(text)
 }
 
 fn write_dropped_datagrams(text: &mut String, record: &Record) -> fmt::Result {

@@ -17,6 +17,7 @@ use crate::Bench;
 use crate::cell::{Cell, Group};
 use crate::change;
 use crate::contender::{Contender, Hold};
+use crate::deny_list;
 use crate::idle;
 use crate::paths;
 use crate::record::{Discarded, Record, Rules, Settings, Window};
@@ -93,12 +94,15 @@ fn measure(bench: &Bench) -> Result<Record> {
         windows: Vec::new(),
         discarded: Vec::new(),
         round_trips: Vec::new(),
+        deny_list: Vec::new(),
         changes: Vec::new(),
         idle: Vec::new(),
     };
     if bench.groups.is_empty() && bench.contender.is_empty() {
         eprintln!("measuring round trips");
         record.round_trips = paths::measure(bench.rounds, measured_core, name(rig_core))?;
+        eprintln!("measuring the deny list");
+        record.deny_list = deny_list::measure(bench.rounds, measured_core, name(rig_core))?;
     }
     if bench.only_paths {
         return Ok(record);

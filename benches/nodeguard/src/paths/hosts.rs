@@ -31,6 +31,9 @@ const WORKER: Policy = Policy {
     plain: "iif != eth0 accept; ip saddr { 10.0.7.1, 10.0.7.2 } udp dport 51820 accept",
 };
 
+/// WireGuard always sends from its own port. VXLAN picks one of at least two for each flow.
+const FIXED_SOURCE_PORT: &str = "table ip wireguard { chain output { type filter hook output priority -400; udp dport 51820 udp sport set 51820; }; }\n";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Firewall {
     None,
@@ -145,7 +148,7 @@ impl Firewall {
     }
 }
 
-fn cable(device: &str, ends: [(&Namespace, &str); 2]) -> Result<()> {
+pub(crate) fn cable(device: &str, ends: [(&Namespace, &str); 2]) -> Result<()> {
     let far = ends[1].0.path();
     lines(
         "ip",
@@ -190,5 +193,10 @@ link add veth1 up master cni0 type veth peer eth0 netns {inside}
         "link set eth0 up\naddress add 10.244.{own}.2/24 dev eth0\nroute add default via 10.244.{own}.1\n"
     );
     lines("ip", pod, &commands)?;
-    feed(worker, "nft", &["-f", "-"], KUBE_PROXY)
+    feed(
+        worker,
+        "nft",
+        &["-f", "-"],
+        &format!("{KUBE_PROXY}{FIXED_SOURCE_PORT}"),
+    )
 }
