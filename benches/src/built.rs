@@ -8,51 +8,12 @@ use anyhow::{Context, Result, ensure};
 
 use crate::RouterBench;
 use crate::contender::Contender;
-use crate::process;
 
 /// Where the contenders' binaries are.
 pub(crate) struct Built {
     pub(crate) router: PathBuf,
     pub(crate) baseline: PathBuf,
     pub(crate) rival: PathBuf,
-    /// A root directory with Debian's current NGINX and HAProxy and their libraries.
-    peers: Option<PathBuf>,
-}
-
-impl Built {
-    /// A path in the peers' root directory.
-    pub(crate) fn peer_file(&self, path: &str) -> Result<PathBuf> {
-        let root = self.peers.as_ref();
-        let root = root.context("GATEHOUSE_PEERS is not set; run `./x bench router`")?;
-        Ok(root.join(path))
-    }
-
-    /// Runs a peer with its own dynamic loader and libraries instead of this machine's.
-    pub(crate) fn peer(&self, name: &str) -> Result<Command> {
-        let mut command = process::command(self.peer_file("loader")?);
-        command
-            .arg("--library-path")
-            .arg(self.peer_file("libraries")?);
-        command.arg(self.peer_file("usr/sbin")?.join(name));
-        Ok(command)
-    }
-
-    /// The version of a peer and of its OpenSSL, which it prints when given `flag`.
-    pub(crate) fn peer_version(&self, name: &str, flag: &str) -> Result<String> {
-        let output = self
-            .peer(name)?
-            .arg(flag)
-            .output()
-            .context(name.to_owned())?;
-        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        let version = text.split_whitespace().nth(2);
-        let openssl = text
-            .split("OpenSSL ")
-            .nth(1)
-            .and_then(|it| it.split(' ').next());
-        let (version, openssl) = version.zip(openssl).with_context(|| text.clone())?;
-        Ok(format!("{version} with OpenSSL {openssl}"))
-    }
 }
 
 /// Finds the contenders' binaries. The rival is built here, so that only runs that use it wait for it.
@@ -71,7 +32,6 @@ pub(crate) fn build(bench: &RouterBench, contenders: &[Contender]) -> Result<Bui
         router,
         baseline: baseline.unwrap_or_default(),
         rival,
-        peers: std::env::var_os("GATEHOUSE_PEERS").map(PathBuf::from),
     })
 }
 

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use clap::ValueEnum;
+use harness::bench::peers::Peers;
 use serde::{Deserialize, Serialize};
 
 use crate::built::Built;
@@ -153,10 +154,10 @@ impl Contender {
         match self {
             Contender::Router => router::launch(place, &built.router),
             Contender::Baseline => router::launch(place, &built.baseline),
-            Contender::Nginx => nginx::launch(place, built),
-            Contender::Haproxy => haproxy::launch(place, built),
+            Contender::Nginx => nginx::launch(place, &Peers::find()?),
+            Contender::Haproxy => haproxy::launch(place, &Peers::find()?),
             Contender::Pingora => Ok(pingora::launch(place, &built.rival)),
-            Contender::Caddy => caddy::launch(place, built),
+            Contender::Caddy => caddy::launch(place, &Peers::find()?),
         }
     }
 
@@ -165,10 +166,10 @@ impl Contender {
         match self {
             Contender::Router => Ok(router::version(&built.router)),
             Contender::Baseline => Ok(router::version(&built.baseline)),
-            Contender::Nginx => built.peer_version("nginx", "-V"),
-            Contender::Haproxy => built.peer_version("haproxy", "-vv"),
+            Contender::Nginx => Peers::find()?.version("nginx", "-V"),
+            Contender::Haproxy => Peers::find()?.version("haproxy", "-vv"),
             Contender::Pingora => Ok(pingora::version()),
-            Contender::Caddy => caddy::version(built),
+            Contender::Caddy => Peers::find()?.caddy_version(),
         }
     }
 }

@@ -2,6 +2,8 @@
 
 pub mod machine;
 pub mod measure;
+pub mod peers;
 pub mod publication;
 pub mod results;
+pub mod rounds;
 pub mod statistics;

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use anyhow::Result;
+use harness::bench::rounds;
 use harness::bench::statistics::{Spread, paired_ratios, shown};
 use serde::Serialize;
 
@@ -21,7 +22,7 @@ pub(crate) struct Comparison {
 }
 
 /// One quantity, by round.
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 pub(crate) struct Row {
     name: String,
     plain: Vec<(u32, f64)>,
@@ -34,24 +35,17 @@ pub(crate) fn interleave<const N: usize>(
     names: [impl Into<String>; N],
     mut measure: impl FnMut(Variant) -> Result<[f64; N]>,
 ) -> Result<[Row; N]> {
-    let mut rows = names.map(|name| Row {
-        name: name.into(),
-        ..Row::default()
-    });
-    let mut order = [Variant::Plain, Variant::Encrypted];
-    for round in 0..rounds {
-        for variant in order {
-            harness::interrupt::check()?;
-            for (row, value) in rows.iter_mut().zip(measure(variant)?) {
-                match variant {
-                    Variant::Plain => row.plain.push((round, value)),
-                    Variant::Encrypted => row.encrypted.push((round, value)),
-                }
-            }
+    let variants = [Variant::Plain, Variant::Encrypted];
+    let results = rounds::interleave(rounds, &variants, |variant, _| measure(*variant))?;
+    let names = names.map(Into::<String>::into);
+    Ok(std::array::from_fn(|index| {
+        let values = |of: &[(u32, [f64; N])]| of.iter().map(|it| (it.0, it.1[index])).collect();
+        Row {
+            name: names[index].clone(),
+            plain: values(&results[0]),
+            encrypted: values(&results[1]),
         }
-        order.reverse();
-    }
-    Ok(rows)
+    }))
 }
 
 impl fmt::Display for Comparison {

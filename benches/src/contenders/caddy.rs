@@ -4,15 +4,13 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use harness::bench::peers::Peers;
 
-use crate::built::Built;
-use crate::contender::{Launch, Place, first_line};
+use crate::contender::{Launch, Place};
 use crate::site::HOST;
 
-const BINARY: &str = "caddy/caddy";
-
 /// Writes the `Caddyfile`. Caddy sets the other forwarding headers by itself.
-pub(crate) fn launch(place: &Place, built: &Built) -> Result<Launch> {
+pub(crate) fn launch(place: &Place, peers: &Peers) -> Result<Launch> {
     let (http, https, backend) = (place.http.port(), place.https.port(), place.backend);
     let (certificate, key) = (place.certificate.display(), place.key.display());
     let mut tls = String::new();
@@ -61,16 +59,11 @@ https://:{https} {{
         .arg("GOGC=400")
         .arg(format!("HOME={}", place.home.display()));
     command
-        .arg(built.peer_file(BINARY)?)
+        .arg(peers.caddy())
         .args(["run", "--config"])
         .arg(&path);
     Ok(Launch {
         command,
         configuration,
     })
-}
-
-pub(crate) fn version(built: &Built) -> Result<String> {
-    let line = first_line(built.peer_file(BINARY)?, &["version"]);
-    Ok(line.split(' ').next().unwrap_or_default().to_owned())
 }

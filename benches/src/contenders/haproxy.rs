@@ -6,8 +6,8 @@ use std::path::Path;
 use std::{io, thread};
 
 use anyhow::{Context, Result};
+use harness::bench::peers::Peers;
 
-use crate::built::Built;
 use crate::contender::{Launch, Place, Setup};
 use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::site::HOST;
@@ -22,7 +22,7 @@ const LOG_FORMAT: &str = concat!(
 );
 
 /// Writes `haproxy.cfg` and the joined certificate and key that HAProxy wants.
-pub(crate) fn launch(place: &Place, built: &Built) -> Result<Launch> {
+pub(crate) fn launch(place: &Place, peers: &Peers) -> Result<Launch> {
     let pair = place.home.join("pair.pem");
     let certificate = fs::read_to_string(&place.certificate).context("certificate")?;
     let key = fs::read_to_string(&place.key).context("key")?;
@@ -39,7 +39,7 @@ pub(crate) fn launch(place: &Place, built: &Built) -> Result<Launch> {
     };
     let path = place.home.join("haproxy.cfg");
     fs::write(&path, &configuration).context("haproxy.cfg")?;
-    let mut command = built.peer("haproxy")?;
+    let mut command = peers.command("haproxy");
     command.arg("-db").arg("-f").arg(&path);
     Ok(Launch {
         command,

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use harness::bench::peers::Peers;
 use harness::servers::nginx::temporary_files;
 
-use crate::built::Built;
 use crate::contender::{Launch, Place, Setup};
 use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::site::HOST;
@@ -22,17 +22,17 @@ const LOG_FORMAT: &str = concat!(
 );
 
 /// Writes `nginx.conf`. Responses pass through one buffer of 64 KiB, and never through a file.
-pub(crate) fn launch(place: &Place, built: &Built) -> Result<Launch> {
+pub(crate) fn launch(place: &Place, peers: &Peers) -> Result<Launch> {
     let configuration = match place.setup {
         Setup::Passthrough => {
-            let module = built.peer_file("usr/lib/nginx/modules/ngx_stream_module.so")?;
+            let module = peers.file("usr/lib/nginx/modules/ngx_stream_module.so");
             passthrough(place, &module)
         }
         _ => configuration(place),
     };
     let path = place.home.join("nginx.conf");
     fs::write(&path, &configuration).context("nginx.conf")?;
-    let mut command = built.peer("nginx")?;
+    let mut command = peers.command("nginx");
     command
         .arg("-p")
         .arg(&place.home)

@@ -43,6 +43,12 @@ pub fn shown(spread: &Spread, digits: usize) -> String {
     format!("{median:.digits$} ({least:.digits$} to {most:.digits$})")
 }
 
+/// The spread of some values as a table's cell, which is empty without values.
+pub fn cell(values: impl IntoIterator<Item = f64>, digits: usize) -> String {
+    let spread = Spread::of(values);
+    spread.map(|it| shown(&it, digits)).unwrap_or_default()
+}
+
 /// One value per round: ratios are taken within a round, so that what disturbed the whole round
 /// (a neighbour on the machine, a lower clock) cancels out. Rounds that miss either are left out.
 pub fn paired_ratios(own: &[(u32, f64)], peer: &[(u32, f64)]) -> Vec<f64> {
