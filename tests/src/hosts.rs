@@ -1,5 +1,6 @@
 //! Hosts: network namespaces, and Debians with a systemd of their own.
 
+pub mod congestion;
 pub mod faketime;
 pub mod line;
 pub mod machine;

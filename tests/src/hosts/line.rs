@@ -17,8 +17,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::namespace::{Host, Namespace};
 
-/// A frame that would wait longer than this for its turn is dropped, as by a modem with a full buffer.
-const MAX_QUEUE_DELAY: Duration = Duration::from_millis(200);
+const DEFAULT_QUEUE: Duration = Duration::from_millis(200);
 
 /// A link that carries frames until it is dropped.
 #[derive(Debug)]
@@ -35,6 +34,8 @@ pub struct Shape {
     pub kbit_per_second: u64,
     /// The round-trip time of the idle line. Timers add up to 2 ms.
     pub round_trip: Duration,
+    /// A frame that would wait longer than this for its turn is dropped, as by a modem with a full buffer.
+    pub queue: Duration,
     /// The fraction of frames that are lost, from 0 to 1.
     pub loss: f64,
     /// Selects the lost frames.
@@ -42,12 +43,13 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// A line without loss.
+    /// A line without loss, and with a queue of 200 ms.
     #[must_use]
     pub const fn new(kbit_per_second: u64, round_trip: Duration) -> Self {
         Self {
             kbit_per_second,
             round_trip,
+            queue: DEFAULT_QUEUE,
             loss: 0.0,
             seed: 0,
         }
@@ -57,6 +59,12 @@ impl Shape {
     #[must_use]
     pub const fn lossy(self, loss: f64, seed: u64) -> Self {
         Self { loss, seed, ..self }
+    }
+
+    /// The same line with another queue.
+    #[must_use]
+    pub const fn with_queue(self, queue: Duration) -> Self {
+        Self { queue, ..self }
     }
 
     /// Whether TCP's batches of up to 64 KiB pass whole. That saves most system calls, but is too coarse for slow or lossy lines.
@@ -139,7 +147,7 @@ impl Schedule {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005);
         self.random = self.random.wrapping_add(1_442_695_040_888_963_407);
         let is_lost = (self.random as f64) < self.shape.loss * u64::MAX as f64;
-        if is_lost || self.busy_until > now + MAX_QUEUE_DELAY {
+        if is_lost || self.busy_until > now + self.shape.queue {
             return None;
         }
         let sending = Duration::from_nanos(bytes as u64 * 8_000_000 / self.shape.kbit_per_second);

@@ -261,6 +261,19 @@ impl Network {
         Ok(host)
     }
 
+    /// Keeps the switch's frames out of netfilter, whose CPU time would be charged to the sending process.
+    ///
+    /// # Errors
+    /// If the kernel's setting cannot be written.
+    pub fn bypass_netfilter(&self) -> Result<()> {
+        let path = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+        match self.switch.run(|| std::fs::write(path, "0")) {
+            // The module br_netfilter is not loaded.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            result => result.context(path),
+        }
+    }
+
     /// Pulls a host's plug: packets to it vanish, nothing is refused.
     ///
     /// # Errors
