@@ -28,7 +28,8 @@ NEEDS_BPF='rustc-web:/usr/bin/rustc libstd-rust-web-dev-bpf:/usr/lib/rustlib/bpf
 # Some of the benches' rivals are written in C++.
 NEEDS_BENCHES='cmake:cmake make:make g++:c++'
 NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
-NEEDS_PEERS="$NEEDS_CONDA debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
+NEEDS_UNPACKING_PEERS="$NEEDS_CONDA debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg"
+NEEDS_PEERS="$NEEDS_UNPACKING_PEERS linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
 NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg libnginx-mod-stream:/usr/lib/nginx/modules/ngx_stream_module.so'
 
@@ -129,6 +130,10 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
 
   bench router    Compare the guarded router with current NGINX and HAProxy (Debian testing), Caddy and pingora-proxy: CPU time, system
                   calls, latency, load times and memory. Needs root; about 25 minutes. Writes docs/results/router.md.
+
+  bench visitor   Compare what a visitor on a slow line waits for with NGINX and Caddy: an urgent script behind images, a
+                  download with and without loss, and the start of a page. Also measures the share of a line that the
+                  router takes beside CUBIC. Needs root; about 15 minutes. Writes docs/results/visitor.md.
 
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
                   time to change a policy, and the cost of the idle daemon. Needs root; about 10 minutes. Writes
@@ -488,6 +493,7 @@ tool() {
 bench() {
     case ${1-} in
         router) shift; bench_beside router driver "$NEEDS_PEERS" "$@" ;;
+        visitor) shift; bench_in_namespaces visitor "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS procps:sysctl" "$@" ;;
         nodeguard) shift; bench_in_namespaces nodeguard "$NEEDS_FIREWALLS" "$@" ;;
         encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
         registry) shift; bench_beside registry release "$NEEDS_ETCD" "$@" ;;
@@ -495,7 +501,7 @@ bench() {
         policies) bench_policies ;;
         volumes) shift; bench_volumes "$@" ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
+        *) wrong "bench: choose router, visitor, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
     esac
 }
 
@@ -544,13 +550,15 @@ bench_in_namespaces() {
     [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces: run sudo ./x bench $what"
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $needs
+    case $what in visitor) stage 'NGINX, HAProxy and Caddy' unpack_peers ;; esac
     # What is measured is built as it ships. The driver is not measured, and shares its dependencies with the tests.
     stage 'build for release' build_shipped
     # With a test among the targets, crates get the features that `./x test` builds them with.
     stage 'build bench' quick_cargo build --locked --workspace --exclude gatehouse-benches --exclude gatehouse-bench-rival \
         --bin "gatehouse-bench-$what" --test bpf_object
     hand_over
-    GATEHOUSE_NODEGUARD=$target/release/nodeguard GATEHOUSE_ROUTER=$target/release/router exec "$target/debug/gatehouse-bench-$what" "$@"
+    GATEHOUSE_PEERS=$target/peers GATEHOUSE_NODEGUARD=$target/release/nodeguard GATEHOUSE_ROUTER=$target/release/router \
+        exec "$target/debug/gatehouse-bench-$what" "$@"
 }
 
 fuzz() {

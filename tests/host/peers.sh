@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154 # target and the functions are those of ./x
-# The peers of `./x bench router`: Debian testing's NGINX and HAProxy with their libraries, and Caddy, unpacked into a root directory
+# The peers of `./x bench`: Debian testing's NGINX and HAProxy with their libraries, and Caddy, unpacked into a root directory
 # of their own and never installed. Read by ./x. Delete the directory to get newer versions.
 set -eu
 
