@@ -135,6 +135,9 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   download with and without loss, and the start of a page. Also measures the share of a line that the
                   router takes beside CUBIC. Needs root; about 15 minutes. Writes docs/results/visitor.md.
 
+  bench path      Compare the CPU time of a request from visitor to pod, through the router, the node guards and the
+                  ingress, with NGINX and plain nftables. Needs root; a few minutes. Writes docs/results/path.md.
+
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
                   time to change a policy, and the cost of the idle daemon. Needs root; about 10 minutes. Writes
                   docs/results/nodeguard-cost.md.
@@ -494,6 +497,7 @@ bench() {
     case ${1-} in
         router) shift; bench_beside router driver "$NEEDS_PEERS" "$@" ;;
         visitor) shift; bench_in_namespaces visitor "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS procps:sysctl" "$@" ;;
+        path) shift; bench_in_namespaces path "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS $NEEDS_GUARD" "$@" ;;
         nodeguard) shift; bench_in_namespaces nodeguard "$NEEDS_FIREWALLS" "$@" ;;
         encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
         registry) shift; bench_beside registry release "$NEEDS_ETCD" "$@" ;;
@@ -501,7 +505,7 @@ bench() {
         policies) bench_policies ;;
         volumes) shift; bench_volumes "$@" ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, visitor, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
+        *) wrong "bench: choose router, visitor, path, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
     esac
 }
 
@@ -550,12 +554,12 @@ bench_in_namespaces() {
     [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces: run sudo ./x bench $what"
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $needs
-    case $what in visitor) stage 'NGINX, HAProxy and Caddy' unpack_peers ;; esac
+    case $what in visitor | path) stage 'NGINX, HAProxy and Caddy' unpack_peers ;; esac
     # What is measured is built as it ships. The driver is not measured, and shares its dependencies with the tests.
     stage 'build for release' build_shipped
     # With a test among the targets, crates get the features that `./x test` builds them with.
     stage 'build bench' quick_cargo build --locked --workspace --exclude gatehouse-benches --exclude gatehouse-bench-rival \
-        --bin "gatehouse-bench-$what" --test bpf_object
+        --bin "gatehouse-bench-$what" --bin ingress --test bpf_object
     hand_over
     GATEHOUSE_PEERS=$target/peers GATEHOUSE_NODEGUARD=$target/release/nodeguard GATEHOUSE_ROUTER=$target/release/router \
         exec "$target/debug/gatehouse-bench-$what" "$@"

@@ -8,6 +8,7 @@
 mod annotations;
 mod configuration;
 mod flags;
+mod offline;
 mod readiness;
 mod settings;
 mod slices;
@@ -37,9 +38,10 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let mut arguments = std::env::args();
+    let mut arguments = std::env::args().peekable();
     let own = arguments.next().unwrap_or_default();
     let done = match own.rsplit('/').next() {
+        _ if arguments.next_if_eq("print-f5").is_some() => offline::print_f5(arguments),
         Some("wait-shutdown") => wait_for_shutdown().await,
         Some("nginx-ingress") => run("-", arguments).await,
         _ => run("--", arguments).await,
