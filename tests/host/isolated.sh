@@ -1,12 +1,12 @@
 #!/bin/sh
-# Cargo's target runner: `isolated.sh BINARY ARGUMENT...`, once for each test. A test of tests/ runs as root in mount, network and
-# PID namespaces of its own, and fails if it leaves anything there. Every other test needs no root, but gets a network namespace if it has it:
-# a port that it has closed could otherwise be opened by a test that runs at the same time.
+# Cargo's target runner: `isolated.sh BINARY ARGUMENT...`, once for each test. A test of tests/, or a round of a benchmark, runs as root in
+# mount, network and PID namespaces of its own, and fails if it leaves anything there. Every other test needs no root, but gets a
+# network namespace if it has it: a port that it has closed could otherwise be opened by a test that runs at the same time.
 set -eu
 
 case "${CARGO_PKG_NAME-} $* " in
     *' --list '*) exec "$@" ;;
-    'gatehouse-tests '*) ;;
+    'gatehouse-tests '* | */one_round-*) ;;
     *)
         [ -n "${GATEHOUSE_MAY_UNSHARE-}" ] || exec "$@"
         exec unshare --net sh -c 'ip link set lo up && exec "$@"' sh "$@"

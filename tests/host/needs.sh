@@ -55,7 +55,7 @@ packages_for() {
             hosts | libvirt) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
             qemu) echo "$NEEDS_QEMU $NEEDS_CONDA" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
-            benches) echo "$NEEDS_BENCHES" ;;
+            benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD" ;;
             *-release) echo git:git ;;
             debs) echo "$NEEDS_PACKAGES" ;;
             schemathesis | checkov) echo 'python3-venv:/usr/lib/python3*/ensurepip/__main__.py' ;;
@@ -81,6 +81,7 @@ download() {
                 conda_forge "$cache/seaweedfs-4.18" 1 bin \
                     linux-64/seaweedfs-4.18-hfc2019e_0.conda:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
             axe) fetch_axe ;;
+            benches) unpack_peers_once ;;
             gateway) fetch_gateway ;;
             kubernetes*) fetch_kubernetes "$need" ;;
             schemathesis | checkov) python_tool "$need" ;;

@@ -11,6 +11,9 @@ unpack_peers() {
             linux-64/caddy-2.11.2-hfc2019e_0.conda:b8bdc235d38389f7cce76b8f75ce36d47e3f5bb7af631883328d9793be350622
 }
 
+# Tests download in the background too, so a second call waits for the first.
+unpack_peers_once() { mkdir -p "$target" && (flock 9 && unpack_peers) 9>"$target/peers.lock"; }
+
 unpack_debian_peers() (
     [ ! -d "$target/peers" ] || exit 0
     new=$target/peers.partial

@@ -160,7 +160,11 @@ run_scenario_function() {
 }
 
 benches_scenario() {
-    nextest 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard --package gatehouse-bench-rival
+    nextest 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard --package gatehouse-bench-rival || return
+    # These two run one round with the debug binaries. With `--workspace`, they share their dependencies with the tests.
+    export GATEHOUSE_PEERS="$target/peers"
+    nextest 'package(gatehouse-bench-visitor) + package(gatehouse-bench-path)' --no-fail-fast \
+        --workspace --exclude gatehouse-benches --exclude gatehouse-bench-rival --bin gatehouse-bench-visitor --test one_round
 }
 
 # Other tools make another BPF object from the same sources. The guard's tests then have to pass with it.
