@@ -376,7 +376,7 @@ fn audit_mode_reports_by_source_and_port_and_keeps_isolated_ports_closed() {
     assert!(site.admits(&site.neighbour, 9100));
     let status = site.guard.run(&["status", "--json"]).unwrap().stdout;
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-    let expected = serde_json::json!({"mode": "audit", "confirmation": "confirmed", "audited_packets": 4, "audited": [
+    let expected = serde_json::json!({"mode": "audit", "confirmation": "confirmed", "audited_packets": 4, "denied_ranges": 0, "audited": [
         {"source": "10.77.0.4", "protocol": "udp", "port": 161, "packets": 3},
         {"source": "10.77.0.5", "protocol": "tcp", "port": 9100, "packets": 1},
     ]});
