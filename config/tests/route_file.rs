@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::Duration;
 
 use config::ConfigErrors;
 use config::route::{HostMatch, RouteFile, UpstreamProtocol, UpstreamTrust, owners};
@@ -280,9 +280,9 @@ fn a_hundred_thousand_routes_take_no_time() {
             (PathBuf::from(format!("{file}.yaml")), routes)
         })
         .collect();
-    let begin = Instant::now();
+    let begin = cpu_time();
     owners(files.iter().map(|(path, file)| (path.as_path(), file))).unwrap();
-    let took = begin.elapsed();
+    let took = cpu_time().saturating_sub(begin);
     // A debug build on a busy machine; the quadratic check would take minutes.
     assert!(took.as_secs() < 5, "{took:?}");
 }
@@ -294,11 +294,11 @@ fn many_unknown_upstreams_beside_many_known_ones() {
     (0..8_000).for_each(|index| text += &format!(" u{index}: {{endpoints: [\"1.1.1.1:1\"]}}\n"));
     text += "routes:\n";
     (0..8_000).for_each(|index| text += &format!(" - {{host: a{index}.b, upstream: x{index}}}\n"));
-    let begin = Instant::now();
+    let begin = cpu_time();
     let errors = parse(&text).unwrap_err();
     assert_eq!(errors.errors().len(), config::error::MAX_ERRORS + 1);
     assert!(errors.to_string().len() < 500_000);
-    let took = begin.elapsed();
+    let took = cpu_time().saturating_sub(begin);
     assert!(took.as_secs() < 15, "{took:?}");
 }
 
@@ -344,4 +344,13 @@ fn options_that_do_not_fit_are_rejected() {
         "requires `passthrough",
     );
     refused(&file(one, "allow: []"), "1 to 256");
+}
+
+/// This thread's CPU time in user mode, which a busy machine does not stretch.
+fn cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+    let (_, after_name) = stat.rsplit_once(')').unwrap();
+    // Field 14 of proc_pid_stat(5), in hundredths of a second.
+    let ticks = after_name.split_whitespace().nth(11).unwrap();
+    Duration::from_millis(10 * ticks.parse::<u64>().unwrap())
 }
