@@ -3,6 +3,7 @@
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
+use super::mutual_tls::{HTTP_INCLUDE, SERVER_INCLUDE};
 use super::{
     CLASS, CONNECT_SECONDS, CONNECTION_HEADER, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field,
     forwarded, mutual_tls, objects,
@@ -32,7 +33,6 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
         set,
         IngressController::IngressNginx,
         stack,
-        HTTP,
     ));
     Manifest {
         name: "ingress controller",
@@ -44,7 +44,8 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
 fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     let mut defaults = json!({
         "use-forwarded-headers": "false",
-        "stream-snippet": mutual_tls::stream_snippet(),
+        "stream-snippet": mutual_tls::OLD_RELAY_INCLUDE,
+        "keep-alive-requests": mutual_tls::REQUESTS_PER_CONNECTION,
         "allow-snippet-annotations": "false",
         "proxy-body-size": "0",
         "proxy-request-buffering": "off",
@@ -59,11 +60,16 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // By default a reload closes WebSockets after four minutes.
         "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
     });
-    let mut snippet = format!("proxy_socket_keepalive on;\n{CONNECTION_HEADER}");
+    let mut snippet = format!("proxy_socket_keepalive on;\n{CONNECTION_HEADER}{HTTP_INCLUDE}\n");
     // Its template takes the `Connection` header from this variable.
-    let mut server_snippet = "set $connection_upgrade $gatehouse_connection;\n".to_owned();
+    let mut server_snippet =
+        format!("{SERVER_INCLUDE}\nset $connection_upgrade $gatehouse_connection;\n");
     // With passthrough, no router removes the headers that a client sends.
-    if !stack.mutual_tls.stage.is_passthrough(spec) {
+    if stack.mutual_tls.stage.is_passthrough(spec) {
+        snippet += forwarded::PASSTHROUGH_HTTP_SNIPPET;
+    } else {
+        // It would add the header to every response over mutual TLS. The routers have their own setting.
+        defaults["hsts"] = "false".into();
         defaults["use-forwarded-headers"] = "true".into();
         defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
         server_snippet += forwarded::SERVER_SNIPPET;
@@ -128,6 +134,8 @@ fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
         "timeoutSeconds": 2,
         "failureThreshold": 5,
     });
+    // A snippet could not make its default server the default of another port, and does not reach its www redirects.
+    let https = mutual_tls::https_port(stack, HTTPS);
     json!({
         "name": "controller",
         "image": image,
@@ -142,7 +150,7 @@ fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
             "--watch-ingress-without-class=true",
             format!("--configmap=$(POD_NAMESPACE)/{NAME}"),
             format!("--http-port={HTTP}"),
-            format!("--https-port={HTTPS}"),
+            format!("--https-port={https}"),
             // The same address as F5's controller writes: both may run at once.
             format!("--publish-status-address={}", api_name(spec)),
             // It serves on until every worker's kube-proxy has heard that it goes.
@@ -152,7 +160,7 @@ fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
             field("POD_NAME", "metadata.name"),
             field("POD_NAMESPACE", "metadata.namespace"),
         ],
-        "ports": mutual_tls::ports(stack, HTTP, HTTPS),
+        "ports": mutual_tls::ports(stack, HTTP, https),
         "lifecycle": {"preStop": {"exec": {"command": ["/wait-shutdown"]}}},
         "livenessProbe": probe,
         "readinessProbe": probe,

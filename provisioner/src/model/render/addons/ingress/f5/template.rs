@@ -2,6 +2,7 @@
 //! all Ingresses, passes the router's forwarded headers on or restricts an Ingress by address, so the image's own template is patched.
 
 use super::super::CONNECTION_HEADER;
+use super::super::mutual_tls::{DEFAULT_INCLUDE, SERVER_INCLUDE};
 
 /// The template's name, in the root directory of the image and in the ConfigMap that holds the patched copy.
 pub const FILE: &str = "nginx.ingress.tmpl";
@@ -49,16 +50,30 @@ const PATCHES: [Patch; 6] = [
 
 /// Replacements that few Ingresses depend on, so a template without these texts is still usable.
 const OPTIONAL_PATCHES: [[&str; 2]; 3] = [
-    // Behind a router, NGINX's own connection is plain HTTP, so `ssl-redirect` would loop.
+    // Without mutual TLS, a router's connection is plain HTTP, so `ssl-redirect` would loop.
     ["if ($scheme = http)", "if ($gatehouse_scheme = http)"],
-    // A host with only gRPC backends would not listen on the HTTP port, which the routers' listener relays to.
+    // A host with only gRPC backends would not listen on the HTTP port, where another server would get its requests.
     ["if not $server.GRPCOnly", "if true"],
     // Error pages have no grpc-status. With another type, clients derive it from the HTTP status.
     ["default_type application/grpc;", "default_type text/plain;"],
 ];
 
-/// Precedes the template, which becomes its `else` branch.
-const CLOSED: &str = include_str!("closed.tmpl");
+/// Starts the loop over the lines of a server's snippets.
+const SNIPPETS: &str = "{{- range $value := $server.ServerSnippets}}";
+
+/// Replaces [`SNIPPETS`], so that the controller's default server is the default on the routers' port too. It has snippets only if
+/// an Ingress has no host, and must not listen twice then.
+fn snippets() -> String {
+    let default = format!(r#"{{{{- if eq $server.Name "_"}}}} {DEFAULT_INCLUDE}{{{{end}}}}"#);
+    let is_duplicate = format!(r#"and (eq $server.Name "_") (eq $value "{SERVER_INCLUDE}")"#);
+    format!("{default}{SNIPPETS}{{{{if {is_duplicate}}}}}{{{{continue}}}}{{{{end}}}}")
+}
+
+/// Precedes the template, which becomes its `else` branch. A closed host listens on the routers' port too, or a wildcard host or
+/// the gateway would get its requests.
+fn closed() -> String {
+    include_str!("closed.tmpl").replace("SERVER_INCLUDE", SERVER_INCLUDE)
+}
 
 /// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
 const VARIABLES: &str = "\
@@ -90,7 +105,8 @@ pub(super) fn revision() -> String {
     agent::sha256::of(
         PATCHES.map(|it| [it.old, it.new].concat()).concat()
             + &OPTIONAL_PATCHES.concat().concat()
-            + CLOSED,
+            + &snippets()
+            + &closed(),
     )
 }
 
@@ -111,7 +127,8 @@ pub fn patch(template: &str) -> Result<String, String> {
     for [old, new] in OPTIONAL_PATCHES {
         text = text.replace(old, new);
     }
-    Ok(format!("{CLOSED}{text}\n{{{{end}}}}\n"))
+    let text = text.replace(SNIPPETS, &snippets());
+    Ok(format!("{}{text}\n{{{{end}}}}\n", closed()))
 }
 
 #[cfg(test)]
