@@ -211,7 +211,7 @@ fn head(Settings { main, http, .. }: &Settings) -> String {
         "load_module /usr/lib/nginx/modules/ngx_stream_module.so;\n\
          daemon off; pid {PID}; error_log stderr warn; worker_processes 1;\n\
          {main}\n\
-         http {{ access_log /dev/stdout; server_tokens off;\n\
+         http {{ server_tokens off;\n\
          client_body_temp_path /tmp/body; proxy_temp_path /tmp/proxy; fastcgi_temp_path /tmp/fastcgi;\n\
          uwsgi_temp_path /tmp/uwsgi; scgi_temp_path /tmp/scgi;\n\
          proxy_http_version 1.1;\n{http}"

@@ -48,7 +48,7 @@ impl Settings {
         let buffering = switch(get("proxy-buffering", "true"));
         http += &format!(
             "map $http_upgrade $connection_upgrade {{ default upgrade; '' close; }}\n\
-             proxy_buffering {buffering}; proxy_set_header X-Forwarded-Proto {scheme};\n{}\n",
+             proxy_buffering {buffering}; proxy_set_header X-Forwarded-Proto {scheme};\n{}\naccess_log /dev/stdout;\n",
             get("http-snippets", "")
         );
         // What precedes the image's own template is for closed Ingresses.
@@ -122,6 +122,8 @@ impl Settings {
             ],
         );
         http += "ssl_protocols TLSv1.2 TLSv1.3; ssl_session_cache shared:SSL:10m; ssl_session_tickets off;\n";
+        let parameters = get("access-log-params", "");
+        http += &format!("access_log /dev/stdout combined {parameters};\n");
         if get("hsts", "true") == "true" {
             http += "map $scheme $hsts { https 'max-age=31536000; includeSubDomains'; }\n\
                      add_header Strict-Transport-Security $hsts always;\n";

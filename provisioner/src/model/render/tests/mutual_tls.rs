@@ -121,6 +121,17 @@ fn keepalive_min_timeout_is_set_once_and_only_where_nginx_has_it() {
 }
 
 #[test]
+fn the_access_log_is_buffered_unless_the_operator_redirects_it() {
+    let own = "ingress_config: {f5: {http-snippets: 'access_log /dev/stdout combined buffer=64k;'}, \
+               ingress-nginx: {access-log-path: 'syslog:server=192.0.2.1'}}";
+    for (more, expected) in [("", true), (own, false)] {
+        let configs = objects(&cluster(Stage::Enforced, more), "ConfigMap");
+        let is_buffered = configs.map(|it| it.to_string().contains("buffer=4k flush=1s"));
+        assert_eq!(is_buffered, [expected; 2], "{more}");
+    }
+}
+
+#[test]
 fn mutual_tls_cannot_be_required_together_with_passthrough() {
     let text = format!("{SINGLE}edge: {{mutual_tls: true, apps: {{passthrough: true}}}}\n");
     let error = ClusterSpec::parse(&text, Path::new("/cluster.yaml"))

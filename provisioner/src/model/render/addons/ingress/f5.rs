@@ -114,6 +114,10 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         snippets += "http2 on;\n";
     }
     snippets += keepalive_across_reloads(spec, stack);
+    if let Some(buffer) = super::log_buffer(&spec.ingress_config.f5) {
+        // Its key `access-log` accepts only syslog. A buffer belongs to the file, so this log, which stays empty, gives it one.
+        snippets.extend(["access_log /dev/stdout combined ", buffer, " if=0;\n"]);
+    }
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
         // statuses, so they must not mark its pods as failed.

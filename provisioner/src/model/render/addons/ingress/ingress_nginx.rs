@@ -82,6 +82,9 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // These releases default to 8k, which NGINX rejects beside larger buffers.
         defaults["proxy-busy-buffers-size"] = HEAD_SIZE.into();
     }
+    if let Some(buffer) = super::log_buffer(&spec.ingress_config.ingress_nginx) {
+        defaults["access-log-params"] = buffer.into();
+    }
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status.
         defaults["proxy-next-upstream"] = "error timeout http_502 http_503 http_504".into();
