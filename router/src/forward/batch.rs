@@ -20,8 +20,8 @@ use crate::worker::{ClientSocket, MOST_BYTES, READ_BYTES};
 /// The most ciphertext that waits for a client: one read of a body, and the head before it.
 const BATCH_BYTES: usize = MOST_BYTES + READ_BYTES;
 
-/// Three of these fit into the initial congestion window.
-const SMALL_RECORD_BYTES: usize = 4 << 10;
+/// With TLS's overhead, this fits into one IPv6 packet of 1,500 bytes, so a client can decrypt each packet as it arrives.
+const SMALL_RECORD_BYTES: usize = 1369;
 
 /// A TLS stream whose writes wait for a flush.
 pub(crate) struct Batched(TlsStream<ClientSocket>);
