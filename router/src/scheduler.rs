@@ -3,6 +3,7 @@
 //! A stream takes a turn before it reads a piece from its endpoint, so a stream that waits holds no data here. While the
 //! connection has room and nobody waits, every stream has its turn at once. Otherwise the connection's task grants one turn
 //! whenever it has room, and keeps running until nobody waits or the room is used up. A turn that goes unused costs nothing.
+//! Small pieces share one turn, however far apart they come, so an event stream does not wait a round for each event.
 //!
 //! The most urgent streams go first. Among those, incremental streams take turns, and the others give theirs to the one that
 //! was requested first. No stream starves: those that are overdue get a fixed share of the turns.
@@ -17,6 +18,8 @@ use crate::wire::priority::Priority;
 
 /// A response's head and this much of its body need no turn, so that a small response never waits for large ones.
 const OPENING_BYTES: usize = 2 << 10;
+/// A turn lasts until the stream has sent this much. A larger piece is not split for it.
+const TURN_BYTES: usize = 8 << 10;
 /// A stream that has waited this long is overdue. Its endpoint would give up on a reader that takes nothing.
 const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 /// Overdue streams get one of this many turns.
@@ -35,7 +38,10 @@ pub(crate) struct Scheduler {
 pub(crate) struct Ticket {
     stream_id: u64,
     priority: Priority,
-    sent_bytes: usize,
+    /// What it may send without another turn.
+    allowance_bytes: usize,
+    /// It was just granted a turn, which starts with its next piece.
+    is_granted: bool,
     waiter: Option<Rc<Waiter>>,
 }
 
@@ -53,7 +59,8 @@ impl Ticket {
         Self {
             stream_id,
             priority,
-            sent_bytes: 0,
+            allowance_bytes: OPENING_BYTES,
+            is_granted: false,
             waiter: None,
         }
     }
@@ -66,19 +73,21 @@ impl Ticket {
         has_room: bool,
         cx: &Context<'_>,
     ) -> Poll<usize> {
+        self.is_granted = false;
         if let Some(waiter) = &self.waiter {
             if let Some(waker) = &mut *waiter.waker.borrow_mut() {
                 waker.clone_from(cx.waker());
                 return Poll::Pending;
             }
             self.waiter = None;
+            self.is_granted = true;
             return Poll::Ready(usize::MAX);
         }
         if has_room && scheduler.waiting.borrow().is_empty() {
             return Poll::Ready(usize::MAX);
         }
-        if self.sent_bytes < OPENING_BYTES {
-            return Poll::Ready(OPENING_BYTES);
+        if self.allowance_bytes > 0 {
+            return Poll::Ready(self.allowance_bytes.max(OPENING_BYTES));
         }
         let waiter = self.waiter.insert(Rc::new(Waiter {
             stream_id: self.stream_id,
@@ -93,7 +102,10 @@ impl Ticket {
     /// Counts bytes of the response's body.
     #[inline]
     pub(crate) fn count(&mut self, bytes: usize) {
-        self.sent_bytes = self.sent_bytes.saturating_add(bytes);
+        if std::mem::take(&mut self.is_granted) {
+            self.allowance_bytes = TURN_BYTES;
+        }
+        self.allowance_bytes = self.allowance_bytes.saturating_sub(bytes);
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
@@ -227,6 +239,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_turn_has_the_same_size_however_small_its_pieces_are(piece_bytes in 1..2 * TURN_BYTES) {
+            let scheduler = Scheduler::default();
+            let cx = Context::from_waker(Waker::noop());
+            let mut ticket = Ticket::new(0, Priority::UNSTATED);
+            ticket.count(OPENING_BYTES);
+            prop_assert!(ticket.poll_turn(&scheduler, false, &cx).is_pending());
+            scheduler.grant(true, &cx);
+            let mut pieces = 0;
+            while ticket.poll_turn(&scheduler, false, &cx).is_ready() {
+                ticket.count(piece_bytes);
+                pieces += 1;
+            }
+            prop_assert_eq!(pieces, TURN_BYTES.div_ceil(piece_bytes));
+        }
+
         #[test]
         fn no_stream_starves_and_the_most_urgent_keep_their_share(
             streams in prop::collection::vec((0..8u8, any::<bool>()), 1..20),
