@@ -4,6 +4,7 @@ mod congestion;
 mod connection;
 mod driver;
 mod endpoint;
+mod rank;
 mod reset;
 pub(crate) mod steering;
 mod stream;

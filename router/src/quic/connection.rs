@@ -34,6 +34,7 @@ pub(crate) struct Connection {
     pub(super) held: Cell<usize>,
     is_shrunk: Cell<bool>,
     pub(super) scheduler: Scheduler,
+    pub(super) opened_at: Instant,
     pub(super) driver: RefCell<Waker>,
     /// Whether the driver is running or has been woken.
     pub(super) is_due: Cell<bool>,
@@ -72,6 +73,7 @@ impl Connection {
             held: Cell::new(0),
             is_shrunk: Cell::new(false),
             scheduler: Scheduler::default(),
+            opened_at: Instant::now(),
             driver: Waker::noop().clone().into(),
             is_due: Cell::new(false),
         }

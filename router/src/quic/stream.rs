@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use quinn_proto::{Dir, ReadError, Side, StreamId, VarInt, WriteError};
 
 use super::connection::{Connection, Slot, State};
+use super::rank;
 use crate::scheduler::Ticket;
 use crate::wire::priority::Priority;
 
@@ -20,6 +21,8 @@ pub(crate) struct Stream {
     unwritten: Bytes,
     held: usize,
     ticket: Ticket,
+    /// `None` for the control stream, and for a request that could not be read.
+    urgency: Option<u8>,
     /// Whether the end or a reset was sent.
     is_finished: bool,
 }
@@ -47,6 +50,7 @@ impl Stream {
             unwritten: Bytes::new(),
             held: 0,
             ticket: Ticket::new(id.into(), Priority::UNSTATED),
+            urgency: None,
             is_finished: id.dir() == Dir::Uni && id.initiator() == Side::Client,
         }
     }
@@ -94,15 +98,7 @@ impl Stream {
     /// Orders its output among that of the other streams: before it enters the send buffer, and within it.
     pub(crate) fn set_priority(&mut self, priority: Priority) {
         self.ticket = Ticket::new(self.id.into(), priority);
-        // The control stream has 0, and goes first.
-        let rank = -1 - i32::from(priority.urgency);
-        let _ = self
-            .connection
-            .state
-            .borrow_mut()
-            .quic
-            .send_stream(self.id)
-            .set_priority(rank);
+        self.urgency = Some(priority.urgency);
     }
 
     /// Ready with the most bytes that it may add to the connection's send buffer next.
@@ -132,6 +128,7 @@ impl Stream {
         self.watch(&mut self.connection.state.borrow_mut(), cx)?;
         while !self.unwritten.is_empty() || !self.output.is_empty() {
             if self.unwritten.is_empty() {
+                self.rank_output();
                 self.hold(self.output.capacity());
                 self.unwritten = self.connection.count(std::mem::take(&mut self.output));
             }
@@ -198,6 +195,17 @@ impl Stream {
         }
         slot.waker.clone_from(cx.waker());
         Ok(slot)
+    }
+
+    fn rank_output(&self) {
+        let Some(urgency) = self.urgency else {
+            return;
+        };
+        let age = self.connection.opened_at.elapsed();
+        let rank = rank::of_write(self.output.len(), urgency, age);
+        let state = &mut *self.connection.state.borrow_mut();
+        // The write that follows reports a closed stream.
+        let _ = state.quic.send_stream(self.id).set_priority(rank);
     }
 
     fn hold(&mut self, bytes: usize) {

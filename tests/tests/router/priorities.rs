@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use harness::clients::any::Version;
 use harness::clients::blocking::Client;
+use harness::edge::router::Router;
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::hosts::line::{Line, Shape};
 use harness::hosts::namespace::Network;
@@ -21,12 +22,23 @@ use crate::every_protocol::{edge_for_all, for_multiplexed_protocols, get};
 
 for_multiplexed_protocols! {
     an_urgent_response_overtakes_images,
+    an_urgent_download_starves_no_response,
+    events_keep_up_beside_downloads,
 }
 
-/// Responds to `/N` with N bytes.
+const EVENT: &str = "data: {\"price\": 10.25}\n\n";
+const EVENTS: usize = 300;
+
+/// Responds to `/N` with N bytes, and to `/events` with one chunk for each event.
 fn serve_sizes(conversation: &mut Conversation) -> io::Result<()> {
     while let Some(request) = conversation.request()? {
         let request = String::from_utf8_lossy(&request).into_owned();
+        if request.starts_with("GET /events ") {
+            let chunks = format!("{:x}\r\n{EVENT}\r\n", EVENT.len()).repeat(EVENTS);
+            let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+            conversation.send(format!("{head}{chunks}0\r\n\r\n"))?;
+            continue;
+        }
         let size: usize = request.split(['/', ' ']).nth(2).unwrap().parse().unwrap();
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {size}\r\n\r\n");
         conversation.send([head.into_bytes(), vec![0; size]].concat())?;
@@ -34,60 +46,115 @@ fn serve_sizes(conversation: &mut Conversation) -> io::Result<()> {
     Ok(())
 }
 
-fn an_urgent_response_overtakes_images(version: Version) {
-    const IMAGES: usize = 20;
-    const SCRIPT_BYTES: usize = 400_000;
-    let mut network = Network::new().unwrap();
-    let [router_host, visitor] = ["edge", "visitor"].map(|name| network.host(name).unwrap());
-    let _line = Line::to(&visitor, Shape::new(8_000, Duration::from_millis(40))).unwrap();
-    let mut edge = edge_for_all("priorities");
-    edge.move_to(&router_host);
-    let backend = Backend::start_in(
-        &router_host.namespace,
-        (router_host.v4, 9001).into(),
-        serve_sizes,
-    )
-    .unwrap();
-    let routes = route_file(
-        "acme",
-        &[Upstream::plain("workers", &[backend.address()])],
-        &[(HOST, "workers")],
-    );
-    edge.routes("acme", &routes).unwrap();
-    let _router = edge.start().unwrap();
-    let tls = version.tls(&edge.ca);
-    let mut client = visitor
-        .namespace
-        .run(|| Client::open(&tls, edge.https[0], HOST))
-        .unwrap();
-    let request = |size: usize, priority: &str| {
-        let mut request = get(&format!("/{size}"));
+/// A client of a router that is behind a line of 8 Mbit/s.
+struct SlowVisit {
+    client: Client,
+    downloaded_bytes: Arc<AtomicUsize>,
+    _router: Router,
+    _backend: Backend,
+    _edge: Edge,
+    _line: Line,
+    _network: Network,
+}
+
+impl SlowVisit {
+    fn start(version: Version) -> Self {
+        let mut network = Network::new().unwrap();
+        let [router_host, visitor] = ["edge", "visitor"].map(|name| network.host(name).unwrap());
+        let line = Line::to(&visitor, Shape::new(8_000, Duration::from_millis(40))).unwrap();
+        let mut edge = edge_for_all("priorities");
+        edge.move_to(&router_host);
+        let address = (router_host.v4, 9001).into();
+        let backend = Backend::start_in(&router_host.namespace, address, serve_sizes).unwrap();
+        let routes = route_file(
+            "acme",
+            &[Upstream::plain("workers", &[backend.address()])],
+            &[(HOST, "workers")],
+        );
+        edge.routes("acme", &routes).unwrap();
+        let router = edge.start().unwrap();
+        let tls = version.tls(&edge.ca);
+        let client = visitor
+            .namespace
+            .run(|| Client::open(&tls, edge.https[0], HOST))
+            .unwrap();
+        Self {
+            client,
+            downloaded_bytes: Arc::default(),
+            _router: router,
+            _backend: backend,
+            _edge: edge,
+            _line: line,
+            _network: network,
+        }
+    }
+
+    /// Starts downloads, and waits until they fill the line.
+    fn download(&mut self, count: usize, bytes: usize, priority: &str) {
+        for _ in 0..count {
+            let mut request = get(&format!("/{bytes}"));
+            request
+                .headers_mut()
+                .insert("priority", priority.parse().unwrap());
+            let download = self.client.start(request).unwrap();
+            let downloaded_bytes = Arc::clone(&self.downloaded_bytes);
+            thread::spawn(move || {
+                let mut body = download.head().unwrap().into_body();
+                while let Ok(read @ 1..) = body.read(&mut [0; 16 << 10]) {
+                    downloaded_bytes.fetch_add(read, Relaxed);
+                }
+            });
+        }
+        let is_full = || self.downloaded_bytes.load(Relaxed) > 500_000;
+        wait::until_true("the downloads to start", is_full).unwrap();
+    }
+
+    /// Returns how much the downloads have received while a response of this size arrived.
+    fn downloaded_during(&mut self, path: &str, bytes: usize, priority: &str) -> usize {
+        let mut request = get(path);
         request
             .headers_mut()
             .insert("priority", priority.parse().unwrap());
-        request
-    };
-    let image_bytes = Arc::new(AtomicUsize::new(0));
-    for _ in 0..IMAGES {
-        let image = client.start(request(1_000_000, "u=5, i")).unwrap();
-        let image_bytes = Arc::clone(&image_bytes);
-        thread::spawn(move || {
-            let mut body = image.head().unwrap().into_body();
-            while let Ok(read @ 1..) = body.read(&mut [0; 16 << 10]) {
-                image_bytes.fetch_add(read, Relaxed);
-            }
-        });
+        let before = self.downloaded_bytes.load(Relaxed);
+        assert_eq!(self.client.exchange(request).unwrap().body().len(), bytes);
+        self.downloaded_bytes.load(Relaxed) - before
     }
-    wait::until_true("the images to load", || image_bytes.load(Relaxed) > 500_000).unwrap();
+}
 
-    let before = image_bytes.load(Relaxed);
-    let script = client.exchange(request(SCRIPT_BYTES, "u=1")).unwrap();
-    let meanwhile = image_bytes.load(Relaxed) - before;
-    assert_eq!(script.body().len(), SCRIPT_BYTES);
+fn an_urgent_response_overtakes_images(version: Version) {
+    const IMAGES: usize = 20;
+    const SCRIPT_BYTES: usize = 400_000;
+    let mut visit = SlowVisit::start(version);
+    visit.download(IMAGES, 1_000_000, "u=5, i");
+    let meanwhile = visit.downloaded_during(&format!("/{SCRIPT_BYTES}"), SCRIPT_BYTES, "u=1");
     // With equal turns, each image would have got as much as the script.
     assert!(
         meanwhile < IMAGES * SCRIPT_BYTES / 4,
         "the images got {meanwhile} bytes meanwhile"
+    );
+}
+
+fn an_urgent_download_starves_no_response(version: Version) {
+    let mut visit = SlowVisit::start(version);
+    visit.download(1, 25_000_000, "u=1, i");
+    // The second response needs a turn, and is overdue after 5 MB.
+    for (bytes, most_bytes) in [(500, 4_000_000), (10_000, 12_000_000)] {
+        let meanwhile = visit.downloaded_during(&format!("/{bytes}"), bytes, "u=5");
+        assert!(
+            meanwhile < most_bytes,
+            "{bytes} bytes waited for {meanwhile}"
+        );
+    }
+}
+
+fn events_keep_up_beside_downloads(version: Version) {
+    let mut visit = SlowVisit::start(version);
+    visit.download(20, 1_200_000, "u=3, i");
+    let meanwhile = visit.downloaded_during("/events", EVENTS * EVENT.len(), "u=3, i");
+    // With a turn for each event, the downloads would end first.
+    assert!(
+        meanwhile < 8_000_000,
+        "the events waited for {meanwhile} bytes"
     );
 }
 
@@ -130,7 +197,7 @@ fn tls_records_are_small_at_first_and_full_later() {
         sizes.push(size);
         received = rest.get(size..).unwrap_or_default();
     }
-    let first_large = sizes.iter().position(|size| *size > 4200).unwrap();
+    let first_large = sizes.iter().position(|size| *size > 1400).unwrap();
     assert!(
         sizes[..first_large].iter().sum::<usize>() >= 60_000,
         "{sizes:?}"
