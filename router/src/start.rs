@@ -267,7 +267,8 @@ fn control_thread(
         match signal(SignalKind::hangup()) {
             Ok(hangup) => {
                 let watching = watch(Arc::clone(&control), hangup, WatchOptions::default());
-                active.spawn(watching);
+                // A ban or a deletion must also end the sessions that are draining.
+                drop(tokio::spawn(watching));
             }
             Err(error) => tracing::error!(%error, "configuration reloading is unavailable"),
         }

@@ -15,6 +15,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
@@ -186,6 +187,7 @@ impl LastGood {
             Ok(thread) => Some(Keeping {
                 units: Some(sender),
                 thread: Some(thread),
+                is_stopped: AtomicBool::new(false),
             }),
             Err(error) => {
                 tracing::warn!(%error, "cannot save the last good configuration for the next start");
@@ -202,11 +204,20 @@ type Update = (Option<Vec<Unit>>, Addresses);
 pub(super) struct Keeping {
     units: Option<mpsc::Sender<Update>>,
     thread: Option<JoinHandle<()>>,
+    is_stopped: AtomicBool,
 }
 
 impl Keeping {
+    /// Ignores all later updates.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+    }
+
     /// Waits for no disk.
     pub(super) fn tell(&self, units: Option<Vec<Unit>>, addresses: &Addresses) {
+        if self.is_stopped.load(Relaxed) {
+            return;
+        }
         let mut addresses = addresses.clone();
         addresses.retain(|_, it| !it.is_empty());
         if let Some(sender) = &self.units {

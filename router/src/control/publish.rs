@@ -442,6 +442,13 @@ impl Control {
         self.draining.store(true, Relaxed);
     }
 
+    /// Leaves the last good configuration on disk to the process that has replaced this one.
+    pub fn stop_saving(&self) {
+        if let Some(keeper) = &self.keeper {
+            keeper.stop();
+        }
+    }
+
     /// Whether [`Control::begin_drain`] was called.
     pub fn is_draining(&self) -> bool {
         self.draining.load(Relaxed)

@@ -113,6 +113,7 @@ impl Ending {
                 // Before the reply, so that the next `router upgrade` finds only the new process.
                 drop(requests);
                 self.replaced.store(true, Relaxed);
+                self.upgrader.control.stop_saving();
                 active.shutdown().await;
                 if let Some(routes) = &self.routes {
                     routes.set_replaced();
