@@ -497,6 +497,12 @@ impl<'a, C: Downstream, E: Endpoint<'a>> Probe for Sides<'_, C, E> {
         self.endpoint.as_ref().is_some_and(|it| it.is_lost(timeout))
     }
 
+    fn has_data_for_endpoint(&self) -> bool {
+        self.endpoint
+            .as_ref()
+            .is_some_and(|it| it.has_unsent_data())
+    }
+
     fn shrink(&mut self) {
         if let Some(endpoint) = &mut self.endpoint {
             endpoint.shrink();

@@ -149,6 +149,11 @@ pub(super) trait Endpoint<'a>: Peer + Sized {
     /// Whether its host has acknowledged nothing for `timeout`.
     fn is_lost(&self, timeout: Duration) -> bool;
 
+    /// Whether the kernel still has data of this exchange for it. A shared connection watches its host by itself.
+    fn has_unsent_data(&self) -> bool {
+        false
+    }
+
     /// Lets it send less ahead, because memory is short.
     fn shrink(&mut self);
 

@@ -46,6 +46,8 @@ pub(super) trait Probe {
     fn endpoint_idle_time(&self) -> Option<Duration>;
     /// Whether the endpoint's host has acknowledged nothing for `timeout`.
     fn is_endpoint_lost(&self, timeout: Duration) -> bool;
+    /// Whether the kernel still has data for the endpoint.
+    fn has_data_for_endpoint(&self) -> bool;
     /// Lets the endpoint send less ahead.
     fn shrink(&mut self);
 }
@@ -187,7 +189,10 @@ impl<'a> Transfer<'a> {
                     return Err(Failure::UpstreamLost);
                 }
                 self.host_checked_at = now;
-                self.session_checks_left -= 1;
+                // An endpoint may leave its window closed for any time.
+                if self.session_checks_left > 1 || !probe.has_data_for_endpoint() {
+                    self.session_checks_left -= 1;
+                }
             }
             next = next.min(self.host_checked_at + SESSION_CHECK_INTERVAL);
         }

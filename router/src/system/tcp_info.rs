@@ -14,7 +14,9 @@ pub struct TcpInfo {
     _states: [u8; 2],
     /// The number of consecutive retransmission timeouts.
     pub(crate) retransmits: u8,
-    _timers: [u8; 21],
+    /// The number of consecutive window or keepalive probes that are unanswered.
+    pub(crate) probes: u8,
+    _timers: [u8; 20],
     /// The number of segments that were sent and are not yet acknowledged.
     pub(crate) unacked: u32,
     _losses: [u32; 4],
@@ -30,7 +32,9 @@ pub struct TcpInfo {
     pub(crate) pacing_rate: u64,
     _max_pacing_rate: u64,
     pub(crate) bytes_acked: u64,
-    _counters: [u32; 5],
+    _counters: [u32; 4],
+    /// The bytes that wait to be sent for the first time.
+    pub(crate) notsent_bytes: u32,
     /// The minimum round-trip time, in microseconds.
     pub(crate) min_rtt: u32,
 }
@@ -64,6 +68,7 @@ mod tests {
             };
         }
         same!(retransmits tcpi_retransmits, unacked tcpi_unacked, last_data_sent tcpi_last_data_sent);
+        same!(probes tcpi_probes, notsent_bytes tcpi_notsent_bytes);
         same!(last_data_recv tcpi_last_data_recv, pacing_rate tcpi_pacing_rate);
         same!(last_ack_recv tcpi_last_ack_recv, bytes_acked tcpi_bytes_acked, min_rtt tcpi_min_rtt);
     }

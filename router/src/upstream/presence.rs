@@ -61,16 +61,17 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
 }
 
 impl Stream {
-    /// Whether the host has acknowledged nothing for so long, though it was sent something. A host
-    /// whose window is closed acknowledges probes; nothing is under way to it.
+    /// Whether the host has acknowledged nothing for so long, though it was sent something. If its
+    /// window is closed, that is the kernel's window probes, which a living host acknowledges.
     pub(crate) fn is_unacknowledged(&self, patience: Duration) -> bool {
         TcpInfo::of(self.tcp()).is_some_and(|info| is_unacknowledged(&info, patience))
     }
 }
 
 fn is_unacknowledged(info: &TcpInfo, patience: Duration) -> bool {
-    info.unacked > 0
-        && info.retransmits >= RETRANSMITS
+    let is_data_lost = info.unacked > 0 && info.retransmits >= RETRANSMITS;
+    let are_window_probes_lost = info.notsent_bytes > 0 && info.probes >= RETRANSMITS;
+    (is_data_lost || are_window_probes_lost)
         && u128::from(info.last_ack_recv) >= patience.as_millis()
 }
 
@@ -92,7 +93,12 @@ mod tests {
         // A window that is closed: probes are acknowledged, and nothing is under way.
         (info.retransmits, info.last_ack_recv) = (9, 60_000);
         assert!(!is_unacknowledged(&info, PATIENCE));
-        info.unacked = 1;
+        // The kernel judges keepalive probes itself, and one window probe may be on its way.
+        for (notsent_bytes, probes, expected) in [(0, 2, false), (1, 1, false), (1, 2, true)] {
+            (info.notsent_bytes, info.probes) = (notsent_bytes, probes);
+            assert_eq!(is_unacknowledged(&info, PATIENCE), expected);
+        }
+        (info.unacked, info.probes) = (1, 0);
         assert!(is_unacknowledged(&info, PATIENCE));
         for (retransmits, last_ack) in [(1, 60_000), (9, 999)] {
             (info.retransmits, info.last_ack_recv) = (retransmits, last_ack);

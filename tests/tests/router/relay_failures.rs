@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use harness::edge::router::Router;
+use harness::edge::upgradable::Upgradable;
 use harness::edge::{Edge, HOST};
 use harness::hosts::namespace::Network;
 use harness::servers::backend::{Backend, Conversation};
@@ -13,6 +14,7 @@ use harness::wait;
 use socket2::SockRef;
 
 const PORT: u16 = 2222;
+const NO_ROUTES: &str = "tenant: acme\nupstreams: {}\nroutes: []\n";
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
 
 fn edge() -> Edge {
@@ -177,9 +179,7 @@ fn a_ban_and_a_deletion_end_open_sessions_and_other_changes_do_not() {
         let before = loads(&router);
         match options {
             Some(options) => write_routes(&edge, &[backend.address()], options),
-            None => edge
-                .routes("acme", "tenant: acme\nupstreams: {}\nroutes: []\n")
-                .unwrap(),
+            None => edge.routes("acme", NO_ROUTES).unwrap(),
         }
         router.reload();
         wait::until_true("the reload", || loads(&router) > before).unwrap();
@@ -210,19 +210,50 @@ fn a_ban_and_a_deletion_end_open_sessions_and_other_changes_do_not() {
 }
 
 #[test]
-fn a_query_to_a_dead_host_fails() {
+fn a_deletion_ends_a_session_that_is_older_than_an_upgrade() {
+    let edge = edge();
+    let backend = Backend::start(edge.port(9001), echo).unwrap();
+    write_routes(&edge, &[backend.address()], "");
+    let mut router = Upgradable::start(&edge).unwrap();
+    let mut session = connect(edge.port(PORT));
+    ping(&mut session);
+    router.upgrade().unwrap();
+    ping(&mut session);
+    edge.routes("acme", NO_ROUTES).unwrap();
+    assert_eq!(ending(session), (0, RESET));
+}
+
+#[test]
+fn sessions_with_a_dead_host_fail_even_if_its_window_is_closed() {
     let mut network = Network::new().unwrap();
     let [router_host, worker] = ["edge", "worker"].map(|name| network.host(name).unwrap());
     let mut edge = edge();
     edge.move_to(&router_host);
-    let backend = Backend::start_in(&worker.namespace, (worker.v4, 5432).into(), echo).unwrap();
-    write_routes(&edge, &[backend.address()], "");
+    let listener = worker
+        .namespace
+        .run(|| TcpListener::bind((worker.v4, 5432)));
+    let listener = listener.unwrap();
+    write_routes(&edge, &[listener.local_addr().unwrap()], "");
     let router = edge.start().unwrap();
-    let open = || anyhow::Ok(connect((router_host.v4, PORT).into()));
-    let mut session = router_host.namespace.run(open).unwrap();
-    ping(&mut session);
+    let open = || {
+        let mut session = router_host
+            .namespace
+            .run(|| connect((router_host.v4, PORT).into()));
+        let (mut server, _) = listener.accept().unwrap();
+        server.write_all(b"hello").unwrap();
+        session.read_exact(&mut [0; 5]).unwrap();
+        (session, server)
+    };
+    let (mut query, _idle_server) = open();
+    let (mut import, _busy_server) = open();
+    import
+        .set_write_timeout(Some(Duration::from_secs(1)))
+        .unwrap();
+    import.write_all(&vec![0; 64 << 20]).unwrap_err();
     network.unplug(&worker).unwrap();
-    session.write_all(b"query").unwrap();
-    assert_eq!(ending(session), (0, RESET));
+    query.write_all(b"query").unwrap();
+    for session in [query, import] {
+        assert_eq!(ending(session), (0, RESET));
+    }
     router.wait_for_log(&["upstream-lost"]).unwrap();
 }

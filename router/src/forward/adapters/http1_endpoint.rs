@@ -211,6 +211,10 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
         self.lease.stream.is_unacknowledged(timeout)
     }
 
+    fn has_unsent_data(&self) -> bool {
+        buffers::unsent_bytes(self.lease.stream.tcp()) > 0
+    }
+
     fn shrink(&mut self) {
         buffers::shrink_window(self.lease.stream.tcp());
         self.is_reusable = false;

@@ -176,6 +176,10 @@ impl Probe for Sockets<'_> {
         self.endpoint.is_unacknowledged(timeout)
     }
 
+    fn has_data_for_endpoint(&self) -> bool {
+        buffers::unsent_bytes(self.endpoint.tcp()) > 0
+    }
+
     fn shrink(&mut self) {
         buffers::shrink_window(self.endpoint.tcp());
     }
