@@ -55,7 +55,7 @@ impl DenyList {
     /// Reads the ranges of one file. `file` names the text in errors.
     ///
     /// # Errors
-    /// The invalid lines, or that there are more than [`DenyList::MAX_RANGES`].
+    /// The invalid lines, or that there are far more than [`DenyList::MAX_RANGES`]. [`DenyList::extended`] has the exact limit.
     pub fn parse_file(text: &str, file: &Path) -> Result<Vec<IpRange>, ConfigErrors> {
         let mut ranges = Vec::new();
         let mut faults = Vec::new();
@@ -66,7 +66,13 @@ impl DenyList {
             if content.trim().is_empty() {
                 continue;
             }
-            match IpRange::parse(content.trim()).and_then(deniable) {
+            let parsed = IpRange::parse(content.trim());
+            // Lists of IPv6 bogons have `::ffff:0:0/96`. No visitor's packet has such a source, and as IPv4 it is everyone.
+            let is_all_ipv4 = |range: &IpRange| range.base().is_ipv4() && range.prefix() == 0;
+            if content.contains(':') && parsed.as_ref().is_ok_and(is_all_ipv4) {
+                continue;
+            }
+            match parsed.and_then(deniable) {
                 Ok(range) => ranges.push(range),
                 Err(reason) => faults.push(Fault {
                     position: Position {
@@ -77,8 +83,11 @@ impl DenyList {
                     reason,
                 }),
             }
-            if ranges.len() > Self::MAX_RANGES {
-                return Err(Self::too_long(file));
+            if ranges.len() > 2 * Self::MAX_RANGES {
+                ranges = IpRange::outermost(ranges);
+                if ranges.len() > Self::MAX_RANGES {
+                    return Err(Self::too_long(file));
+                }
             }
             if faults.len() == MAX_ERRORS {
                 break;
@@ -181,7 +190,7 @@ mod tests {
 
     #[test]
     fn comments_line_ends_and_repeated_ranges_are_read() {
-        let text = "\u{feff}; a feed\r\n192.0.2.0/24 ; SBL1\r\n\r\n\t192.0.2.7\t# inside\r\u{feff}2001:DB8::/32\n::ffff:198.51.100.1\n192.0.2.0/24";
+        let text = "\u{feff}; a feed\r\n192.0.2.0/24 ; SBL1\r\n\r\n\t192.0.2.7\t# inside\r\u{feff}2001:DB8::/32\n::ffff:198.51.100.1\n::ffff:0:0/96\n192.0.2.0/24";
         assert_eq!(
             parse(text).unwrap().to_string(),
             "192.0.2.0/24\n198.51.100.1\n2001:db8::/32\n"
@@ -196,6 +205,12 @@ mod tests {
         let positions = Vec::from_iter(positions.map(|it| (it.line, it.column)));
         assert_eq!(positions, [(2, 3), (3, 1), (4, 1)]);
         assert!(errors.to_string().contains("would deny every visitor"));
+    }
+
+    #[test]
+    fn repeated_lines_do_not_count_against_the_limit() {
+        let list = parse(&"192.0.2.1\n".repeat(2 * DenyList::MAX_RANGES + 2)).unwrap();
+        assert_eq!(list.ranges().len(), 1);
     }
 
     #[test]

@@ -27,5 +27,22 @@ pub fn read_deny_list(sources: &DenySources) -> Result<DenyList, ConfigErrors> {
 
 fn read_ranges(file: &Path) -> Result<Vec<IpRange>, ConfigErrors> {
     let bytes = read_bounded(file, DenyList::MAX_FILE_BYTES)?;
-    DenyList::parse_file(&document::decode(&bytes, file)?, file)
+    // Addresses are ASCII, so a comment may be in any encoding.
+    let text = document::decode(&bytes, file).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
+    DenyList::parse_file(&text, file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_comment_may_have_bytes_that_are_not_utf8() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("deny.txt");
+        std::fs::write(&file, b"192.0.2.0/24 ; M\xfcnchen\n").unwrap();
+        assert_eq!(read_ranges(&file).unwrap().len(), 1);
+        std::fs::write(&file, b"192.0.2.\xb9\n").unwrap();
+        assert!(read_ranges(&file).is_err());
+    }
 }
