@@ -18,7 +18,6 @@ pub fn start_guard(namespace: &Namespace, address: IpAddr, public_ports: &[u16])
         addresses: vec![address],
     };
     let mut guard = Guard::inside(namespace, node, "edge-guard")?;
-    guard.files.bpf = "off";
     let public = format!("ports: {public_ports:?}, from: [0.0.0.0/0, '::/0']");
     guard.files.more = format!(
         "inbound:\n  mode: enforce\n  expose: [{{{public}}}, {{protocol: udp, {public}}}]\n"
