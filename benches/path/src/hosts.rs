@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use agent::tunnel;
 use anyhow::Result;
 use config::ports::{FLANNEL_VXLAN, INGRESS_HTTPS};
-use harness::hosts::congestion::force_cubic;
+use harness::hosts::congestion::{force_cubic, force_cubic_towards};
 use harness::hosts::namespace::{Host, Namespace, Network};
 use harness::tool::Tool;
 
@@ -53,7 +53,7 @@ impl Hosts {
         force_cubic(&hosts.visitor.namespace)?;
         // CUBIC on the route to the visitor would override the router's choice of BBR.
         match setup {
-            Setup::Gatehouse => force_cubic_towards(&hosts.edge, &hosts.workers[0])?,
+            Setup::Gatehouse => force_cubic_towards(&hosts.edge.namespace, &[hosts.workers[0].v4])?,
             Setup::Peer => force_cubic(&hosts.edge.namespace)?,
         }
         Ok(hosts)
@@ -150,11 +150,6 @@ fn connect_worker(setup: Setup, workers: &[Host; 2], own: usize) -> Result<()> {
          ip address add 10.244.{own}.1/24 dev cni0"
     );
     shell(&workers[own].namespace, &script)
-}
-
-fn force_cubic_towards(from: &Host, to: &Host) -> Result<()> {
-    let route = format!("ip route add {} dev eth0 congctl cubic", to.v4);
-    shell(&from.namespace, &route)
 }
 
 /// What an established connection meets of kube-proxy's rules in iptables mode and of flannel's, and the ingress's NodePort.

@@ -1,6 +1,6 @@
 //! Headless Chromium with one tab, driven through the DevTools protocol.
 
-use std::net::{IpAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
@@ -71,18 +71,33 @@ impl Browser {
     /// # Errors
     /// If it does not start.
     pub fn trusting(name: &str, address: IpAddr, certificate: &Path) -> Result<Self> {
-        let digest = "openssl x509 -pubkey -noout | openssl pkey -pubin -outform der | openssl dgst -sha256 -binary | base64";
-        let digest = Tool::new("sh")
-            .args(["-c", digest])
-            .input(std::fs::read_to_string(certificate)?)
-            .succeed()?;
         let flags = [
             format!("--host-resolver-rules=MAP {name} {address}, MAP * ~NOTFOUND"),
-            format!("--ignore-certificate-errors-spki-list={}", digest.trim()),
+            trust_flag(&std::fs::read_to_string(certificate)?)?,
             // QUIC accepts a private CA only for the names in this flag. With a port that is never used, it forces nothing.
             format!("--origin-to-force-quic-on={name}:1"),
         ];
         Self::launch(None, &flags.each_ref().map(String::as_str), 800, 600)
+    }
+
+    /// Starts it in a namespace, where it reaches port 443 of `name` only over HTTP/3. It trusts the key that the server has now.
+    ///
+    /// # Errors
+    /// If it does not start, or the server does not respond over TCP.
+    pub fn visiting_over_http3(namespace: &Namespace, name: &str, address: IpAddr) -> Result<Self> {
+        let server = SocketAddr::new(address, 443).to_string();
+        let handshake = Tool::new("openssl")
+            .args(["s_client", "-connect", &server, "-servername", name])
+            .input("")
+            .namespace(Some(namespace))
+            .run()?;
+        let flags = [
+            format!("--host-resolver-rules=MAP {name} {address}, MAP * ~NOTFOUND"),
+            trust_flag(&handshake.stdout)?,
+            format!("--origin-to-force-quic-on={name}:443"),
+        ];
+        let flags = flags.each_ref().map(String::as_str);
+        namespace.run(|| Self::launch(Some(namespace), &flags, 800, 600))
     }
 
     fn launch(
@@ -244,6 +259,19 @@ impl Browser {
     pub fn requested(&self) -> impl Iterator<Item = &str> {
         (self.events.iter()).filter_map(|event| event["params"]["request"]["url"].as_str())
     }
+}
+
+/// The flag that trusts the key of the first certificate in a text.
+fn trust_flag(pem: &str) -> Result<String> {
+    let script = "set -o pipefail; openssl x509 -pubkey -noout | openssl pkey -pubin -outform der | openssl dgst -sha256 -binary | base64";
+    let digest = Tool::new("bash")
+        .args(["-c", script])
+        .input(pem)
+        .succeed()?;
+    Ok(format!(
+        "--ignore-certificate-errors-spki-list={}",
+        digest.trim()
+    ))
 }
 
 impl Drop for Browser {

@@ -1,5 +1,7 @@
 //! TCP's congestion control on a host. Debian's default is CUBIC, but a test kernel's may be BBR.
 
+use std::net::IpAddr;
+
 use anyhow::Result;
 
 use super::namespace::Namespace;
@@ -19,5 +21,24 @@ pub fn force_cubic(host: &Namespace) -> Result<()> {
     let commands = commands.map(|route| format!("route replace {route} congctl cubic\n"));
     let commands = String::from_iter(commands);
     ip().args(["-batch", "-"]).input(commands).succeed()?;
+    Ok(())
+}
+
+/// Selects CUBIC towards these neighbours only. Other connections get Reno, unless their listener chooses, so none has BBR by chance.
+///
+/// # Errors
+/// If the kernel has no CUBIC.
+pub fn force_cubic_towards(host: &Namespace, neighbours: &[IpAddr]) -> Result<()> {
+    Tool::new("sysctl")
+        .args(["-w", "net.ipv4.tcp_congestion_control=reno"])
+        .namespace(Some(host))
+        .succeed()?;
+    let commands = neighbours.iter();
+    let commands = commands.map(|it| format!("route replace {it} dev eth0 congctl cubic\n"));
+    Tool::new("ip")
+        .args(["-batch", "-"])
+        .input(String::from_iter(commands))
+        .namespace(Some(host))
+        .succeed()?;
     Ok(())
 }

@@ -1,7 +1,9 @@
-//! An ordinary day: clients on slow, distant and lossy lines use tenants' clusters while the platform changes. Each day
-//! starts from the last release, and upgrades it to this build. No request may fail, and the access log must agree with the
-//! clients. Needs root.
+//! An ordinary day: clients on slow, distant and lossy lines use tenants' clusters while the platform changes. Each day but
+//! `failures` starts from the last release, and upgrades it to this build. No request may fail, and the access log must agree with
+//! the clients. Hosts send with CUBIC, as Debian does. Needs root.
 
+mod browser;
+mod failures;
 mod full;
 mod isolation;
 mod losses;
@@ -23,6 +25,7 @@ use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
 use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::platform::Platform;
+use harness::hosts::congestion::{force_cubic, force_cubic_towards};
 use harness::hosts::line::{Line, Shape};
 use harness::hosts::namespace::Host;
 use serde_json::{Value, json};
@@ -66,6 +69,7 @@ impl Day {
         shops: Vec<Shop>,
         database_shop: usize,
     ) -> Result<Self> {
+        use_cubic(&platform)?;
         Ok(Self {
             database: Database::install(shops[database_shop].owner.clone())?,
             user: release::log_in(&platform, &shops[ACME], &office)?,
@@ -130,6 +134,7 @@ impl Day {
             return Ok(host.clone());
         }
         let host = self.platform.site.fleet.network.host(name)?;
+        force_cubic(&host.namespace)?;
         self.lines
             .insert(name, (Line::to(&host, shape)?, host.clone()));
         Ok(host)
@@ -155,4 +160,18 @@ impl Day {
             .filter(is_audited)
             .collect())
     }
+}
+
+/// CUBIC on a route would override the router's own choice, so edge hosts get it only towards the platform's hosts.
+fn use_cubic(platform: &Platform) -> Result<()> {
+    let hosts = || platform.site.hosts.iter().map(|it| it.host());
+    for host in hosts() {
+        if platform.edge().any(|it| it.host().name == host.name) {
+            let others = Vec::from_iter(hosts().map(|it| it.v4).filter(|it| *it != host.v4));
+            force_cubic_towards(&host.namespace, &others)?;
+        } else {
+            force_cubic(&host.namespace)?;
+        }
+    }
+    Ok(())
 }

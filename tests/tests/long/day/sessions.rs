@@ -1,5 +1,6 @@
 //! Clients of LoadBalancer Services. Each keeps one session for the whole day, and opens new ones beside it.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -41,12 +42,13 @@ pub(super) fn expose_ssh(shop: &Shop) -> Result<()> {
     shop.owner.public_port("ssh").map(drop)
 }
 
+pub(super) fn psql_target(router: IpAddr, port: u16) -> String {
+    format!("host={router} port={port} user=postgres password=secret")
+}
+
 pub(super) fn psql(visitor: &mut Visitor) -> Result<()> {
     let port = visitor.shop.owner.public_port("db")?;
-    let target = format!(
-        "host={} port={port} user=postgres password=secret",
-        visitor.router.ip()
-    );
+    let target = psql_target(visitor.router.ip(), port);
     converse(visitor, || Session::psql(&target))
 }
 
