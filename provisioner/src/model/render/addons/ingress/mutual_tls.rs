@@ -23,7 +23,7 @@ pub(super) const SERVER_INCLUDE: &str = "include /etc/gatehouse-mutual-tls/serve
 /// Replaces [`SERVER_INCLUDE`] in the default server of F5's controller.
 pub(super) const DEFAULT_INCLUDE: &str = "include /etc/gatehouse-mutual-tls/default*.conf;";
 const CONFIG_MOUNT: &str = "/etc/gatehouse-mutual-tls";
-const PORT: u16 = 8444;
+pub(super) const PORT: u16 = 8444;
 
 /// For the `stream` block. Pods of 0.2.0 mount a relay there, from a ConfigMap of their own, and need it until they are replaced.
 pub(super) const OLD_RELAY_INCLUDE: &str = "include /etc/gatehouse-routers/*.conf;\n";
