@@ -46,13 +46,15 @@ pub enum Limit {
     RequestShare,
     /// The tenant's share of `buffer_memory`.
     BufferShare,
+    /// The tenant's share of a worker's upload windows.
+    UploadShare,
     /// A route's `client_requests_per_second`.
     ClientRate,
 }
 
 impl Limit {
     /// Every limit, in the order of declaration.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::TenantConnections,
         Self::TenantRequests,
         Self::TenantRate,
@@ -62,6 +64,7 @@ impl Limit {
         Self::ConnectionShare,
         Self::RequestShare,
         Self::BufferShare,
+        Self::UploadShare,
         Self::ClientRate,
     ];
 
@@ -77,6 +80,7 @@ impl Limit {
             Self::ConnectionShare => "tenant-connection-share",
             Self::RequestShare => "tenant-request-share",
             Self::BufferShare => "tenant-buffer-share",
+            Self::UploadShare => "tenant-upload-share",
             Self::ClientRate => "client-rate-limit",
         }
     }

@@ -39,6 +39,8 @@ pub(super) struct Uploading<'a> {
     credit: &'a UploadCredit,
     account: Rc<Account>,
     remaining_bytes: u64,
+    /// It has been refused credit, and that was counted.
+    is_slowed: bool,
 }
 
 impl UploadCredit {
@@ -64,6 +66,7 @@ impl UploadCredit {
             credit: self,
             account,
             remaining_bytes: length.unwrap_or(u64::MAX),
+            is_slowed: false,
         };
         self.0.borrow_mut().wanted_bytes += uploading.wanted_bytes();
         uploading
@@ -104,6 +107,10 @@ impl Uploading<'_> {
         {
             ledger.claims.push(claim);
         }
+        let is_refused = ledger.lent_bytes() + STEP_BYTES <= ledger.wanted_bytes;
+        if is_refused && !std::mem::replace(&mut self.is_slowed, true) {
+            self.account.count_slowed_upload();
+        }
         Some(ledger.lent_bytes()).filter(|lent| *lent != lent_before)
     }
 
@@ -136,12 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_claim_is_made_again() {
+    fn a_refused_claim_is_counted_once_and_made_again() {
         let credit = UploadCredit::default();
-        let account = Rc::<Account>::default();
+        let [account, _] = Account::pair();
         let others = account.claim(Shared::UploadCredit, MOST_LENT);
         let mut upload = credit.open(None, Rc::clone(&account));
         assert_eq!(upload.settle(0), None);
+        assert_eq!(upload.settle(1), None);
+        assert_eq!(account.slowed_uploads(), 1);
         drop(others);
         assert_eq!(upload.settle(1), Some(STREAM_BYTES as usize));
     }

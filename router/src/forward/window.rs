@@ -33,6 +33,8 @@ pub(super) struct Window {
     line: Line,
     /// One for each time that it grew.
     claims: Vec<Claim>,
+    /// The tenant's share had no room when it last tried to grow, and that was counted.
+    is_refused: bool,
 }
 
 /// What is known of the way to the client.
@@ -64,6 +66,7 @@ impl Window {
             bytes: USUAL,
             line: Line::Unknown,
             claims: Vec::new(),
+            is_refused: false,
         }
     }
 
@@ -123,7 +126,11 @@ impl Window {
         let growth = bytes
             .checked_sub(self.bytes)
             .map(|it| account.try_claim(Shared::UploadCredit, it as usize, MOST_LENT));
-        if matches!(growth, Some(None)) || !announce() {
+        let is_refused = matches!(growth, Some(None));
+        if !std::mem::replace(&mut self.is_refused, is_refused) && is_refused {
+            account.count_slowed_upload();
+        }
+        if is_refused || !announce() {
             return false;
         }
         match growth.flatten() {
@@ -206,5 +213,15 @@ mod tests {
             .collect();
         assert_eq!(windows.last().map(|it| it.bytes), Some(USUAL));
         assert_eq!(after(20, 100 * MS, u64::MAX, &neighbour).bytes, MOST);
+    }
+
+    #[test]
+    fn a_window_that_cannot_grow_is_counted_once() {
+        let [account, _] = Account::pair();
+        after(20, 100 * MS, u64::MAX, &account);
+        assert_eq!(account.slowed_uploads(), 0);
+        let _others = account.claim(Shared::UploadCredit, MOST_LENT);
+        assert!(!after(20, 100 * MS, u64::MAX, &account).is_wide());
+        assert_eq!(account.slowed_uploads(), 1);
     }
 }

@@ -8,8 +8,8 @@ use hashbrown::HashMap;
 
 use super::pressure::{MemoryShare, Pressure};
 use super::queue::Queue;
-use super::traffic::{DropKind, TrafficCounts};
-use super::{Tenant, is_within_share};
+use super::traffic::{DropKind, EPOCH, TrafficCounts};
+use super::{Limit, Tenant, is_within_share};
 
 /// A resource of a worker that tenants claim.
 #[derive(Clone, Copy, Debug)]
@@ -151,6 +151,14 @@ impl Account {
             && self.pressure() == Pressure::None
     }
 
+    /// Counts an upload whose window cannot grow, because the tenant's share is used up. A window belongs to no upstream.
+    #[cold]
+    pub(crate) fn count_slowed_upload(&self) {
+        if let Some(tenant) = &self.tenant {
+            tenant.slow(Limit::UploadShare, "", EPOCH.elapsed().as_secs());
+        }
+    }
+
     pub(crate) fn count_drop(&self, what: DropKind) {
         self.traffic.borrow_mut().count_drop(what);
     }
@@ -193,6 +201,11 @@ impl Drop for Claim {
 
 #[cfg(test)]
 impl Account {
+    pub(crate) fn slowed_uploads(&self) -> u64 {
+        let tenant = self.tenant.as_ref();
+        tenant.map_or(0, |it| it.slowed(Limit::UploadShare))
+    }
+
     /// Two tenants on one worker.
     pub(crate) fn pair() -> [Rc<Self>; 2] {
         let (accounts, tenants) = (Accounts::default(), super::Tenants::default());
