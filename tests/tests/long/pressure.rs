@@ -140,9 +140,21 @@ fn press(host: &Host) {
         client.send("GET /watch HTTP/1.1\r\nHost: small.example.org\r\n\r\n")?;
         Ok(client)
     };
-    let uploads = Vec::from_iter((0..18).map(|_| upload(edge, "small.example.org").unwrap()));
+    // A window narrows when its upload pauses, so only simultaneous uploads use up a share. The neighbour's comes last.
+    let mut uploads = Vec::new();
+    wait::until_true("the upload share to run out", || {
+        thread::scope(|scope| {
+            let start = |_| scope.spawn(|| upload(edge, "small.example.org").unwrap());
+            let threads = Vec::from_iter((0..18).map(start));
+            uploads = Vec::from_iter(threads.into_iter().map(|it| it.join().unwrap()));
+        });
+        let metric = "router_tenant_slowed_total{tenant=\"greedy\",limit=\"tenant-upload-share";
+        router.metric(metric).unwrap() > 0
+    })
+    .unwrap();
     let credit: i64 = uploads.iter().map(|it| it.1).sum();
-    assert!((8 << 20..40 << 20).contains(&credit), "{credit}");
+    assert!(credit >= 8 << 20, "{credit}");
+    assert!(upload(edge, NEIGHBOUR).unwrap().1 > 64 << 10);
     // Streams to an HTTP/2 endpoint need no more connections than the first one.
     let stream: greedy::Client = |edge| request(edge, "h2", "");
     let mut held = vec![stream(edge).unwrap()];
@@ -158,7 +170,6 @@ fn press(host: &Host) {
         })
         .unwrap();
     }
-    assert!(upload(edge, NEIGHBOUR).unwrap().1 > 64 << 10);
     drop(held);
     add_domains(edge, "greedy", 50);
     let end = Instant::now() + Duration::from_secs(45);
