@@ -63,40 +63,11 @@ fn old_pods_can_load_the_config_map_and_pods_are_replaced_only_once() {
 }
 
 #[test]
-fn pods_of_0_2_0_keep_their_relay_until_they_are_replaced() {
-    let cluster = cluster(Stage::Enforced, "");
-    for config in objects(&cluster, "ConfigMap").map(|it| it.to_string()) {
-        for kept in ["include /etc/gatehouse-routers/*.conf;", "127.0.0.2 0;"] {
-            assert!(config.contains(kept), "{config}");
-        }
-    }
-    // kubelet would remove the relay from their mount if its ConfigMap changed.
-    for controller in ALL {
-        let manifest = ingress::controller(controller, &cluster.spec, &cluster.stack, "image");
-        let name = format!("{}-routers", ingress::name(controller));
-        let mut objects = manifest.objects.iter();
-        assert!(objects.all(|it| it["metadata"]["name"] != *name));
-    }
-}
-
-#[test]
-fn pods_with_the_listener_can_load_the_config_map_of_passthrough() {
-    let cluster = cluster(Stage::Off, "edge: {apps: {passthrough: true}}");
-    for config in objects(&cluster, "ConfigMap") {
-        assert!(config.to_string().contains("$gatehouse_untrusted {"));
-    }
-}
-
-#[test]
 fn the_operators_keys_cannot_drop_the_listener_or_the_trust_in_it() {
-    let more = "ingress_config: {f5: {http-snippets: x, server-snippets: x, set-real-ip-from: 192.0.2.1}, \
-                ingress-nginx: {http-snippet: x, server-snippet: x, proxy-real-ip-cidr: 192.0.2.1}}";
+    let more = "ingress_config: {f5: {stream-snippets: x, set-real-ip-from: 192.0.2.1}, \
+                ingress-nginx: {stream-snippet: x, proxy-real-ip-cidr: 192.0.2.1}}";
     for config in objects(&cluster(Stage::Enforced, more), "ConfigMap") {
-        for kept in [
-            "/http*.conf;",
-            "/server*.conf;",
-            "127.0.0.2,10.0.0.0/29,192.0.2.1",
-        ] {
+        for kept in [r"*.conf;\nx", "127.0.0.2,10.0.0.0/29,192.0.2.1"] {
             assert!(config.to_string().contains(kept), "{config}");
         }
     }
@@ -117,17 +88,6 @@ fn keepalive_min_timeout_is_set_once_and_only_where_nginx_has_it() {
             [0, expected],
             "{version}"
         );
-    }
-}
-
-#[test]
-fn the_access_log_is_buffered_unless_the_operator_redirects_it() {
-    let own = "ingress_config: {f5: {http-snippets: 'access_log /dev/stdout combined buffer=64k;'}, \
-               ingress-nginx: {access-log-path: 'syslog:server=192.0.2.1'}}";
-    for (more, expected) in [("", true), (own, false)] {
-        let configs = objects(&cluster(Stage::Enforced, more), "ConfigMap");
-        let is_buffered = configs.map(|it| it.to_string().contains("buffer=4k flush=1s"));
-        assert_eq!(is_buffered, [expected; 2], "{more}");
     }
 }
 

@@ -7,7 +7,6 @@ use agent::ingress_guard;
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
-use super::mutual_tls::{HTTP_INCLUDE, SERVER_INCLUDE};
 use super::{
     CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, fallback, field,
     forwarded, mutual_tls, objects,
@@ -52,7 +51,12 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     if let Some(server) = fallback::server(spec, HTTP) {
         pod["metadata"]["annotations"]["gatehouse/gateway"] = agent::sha256::of(server).into();
     }
-    objects.extend(mutual_tls::with_listener(set, IngressController::F5, stack));
+    objects.extend(mutual_tls::with_listener(
+        set,
+        IngressController::F5,
+        stack,
+        HTTP,
+    ));
     Manifest {
         name: "F5 ingress controller",
         objects,
@@ -62,12 +66,11 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
 /// Limits and timeouts that match the router's defaults, and the operator's own keys.
 fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     let mut defaults = json!({
-        // The router terminates TLS and redirects plain HTTP. `ssl-redirect` would loop without mutual TLS;
+        // The router terminates TLS and redirects plain HTTP. `ssl-redirect` looks at NGINX's own connection and would loop;
         // `redirect-to-https` makes X-Forwarded-Proto https.
         "ssl-redirect": "false",
         "redirect-to-https": "true",
-        "stream-snippets": mutual_tls::OLD_RELAY_INCLUDE,
-        "keepalive-requests": mutual_tls::REQUESTS_PER_CONNECTION,
+        "stream-snippets": mutual_tls::stream_snippet(),
         "client-max-body-size": "0",
         "proxy-buffering": "false",
         "proxy-buffer-size": HEAD_SIZE,
@@ -88,8 +91,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     });
     let passthrough = stack.mutual_tls.stage.is_passthrough(spec);
     let mut snippets = format!(
-        "{}{HTTP_INCLUDE}\n\
-         large_client_header_buffers 4 {HEAD_SIZE};\n\
+        "{}large_client_header_buffers 4 {HEAD_SIZE};\n\
          proxy_request_buffering off;\n\
          proxy_socket_keepalive on;\n\
          underscores_in_headers on;\n\
@@ -97,15 +99,12 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
          absolute_redirect off;\n",
         template::variables(passthrough)
     );
-    let mut server_snippets = format!("{SERVER_INCLUDE}\n");
     // With passthrough, no router removes the headers that a client sends.
-    if passthrough {
-        snippets += forwarded::PASSTHROUGH_HTTP_SNIPPET;
-    } else {
+    if !passthrough {
         defaults["real-ip-header"] = "X-Forwarded-For".into();
         defaults["real-ip-recursive"] = "true".into();
         defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
-        server_snippets += forwarded::SERVER_SNIPPET;
+        defaults["server-snippets"] = forwarded::SERVER_SNIPPET.into();
         snippets += &forwarded::http_snippet(spec);
         snippets.extend(fallback::server(spec, HTTP));
     }
@@ -114,17 +113,12 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         snippets += "http2 on;\n";
     }
     snippets += keepalive_across_reloads(spec, stack);
-    if let Some(buffer) = super::log_buffer(&spec.ingress_config.f5) {
-        // Its key `access-log` accepts only syslog. A buffer belongs to the file, so this log, which stays empty, gives it one.
-        snippets.extend(["access_log /dev/stdout combined ", buffer, " if=0;\n"]);
-    }
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
         // statuses, so they must not mark its pods as failed.
         snippets += "proxy_next_upstream error timeout http_502 http_503 http_504;\nproxy_next_upstream_tries 3;\n";
         defaults["max-fails"] = "0".into();
     }
-    defaults["server-snippets"] = server_snippets.into();
     defaults[SNIPPETS] = snippets.into();
     super::config(defaults, &spec.ingress_config.f5)
 }
