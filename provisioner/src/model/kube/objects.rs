@@ -104,6 +104,8 @@ pub(crate) struct WorkloadStatus {
     pub ready_replicas: usize,
     pub available_replicas: usize,
     pub unavailable_replicas: usize,
+    /// The number of nodes that should run a DaemonSet's pod.
+    pub desired_number_scheduled: usize,
     pub conditions: Vec<Condition>,
 }
 

@@ -33,8 +33,8 @@ const CLIENTS: &[Client] = &[
     Client::new("grpc-call", ACME, OFFICE, web::grpc_call),
 ];
 
-/// New client CAs replace the ingress pods, which ends WebSockets.
-const CLIENTS_WITHOUT_WEBSOCKETS: &[Client] = CLIENTS.split_at(1).1;
+/// New client CAs replace the ingress pods. This client keeps each old pod terminating, which must not hold up the rotation.
+const RECONNECTING: Client = Client::new("websocket", ACME, OFFICE, web::reconnecting_websocket);
 
 const EDGE: [&str; 3] = ["edge-1", "edge-2", "edge-3"];
 /// A released host is quarantined, so each order needs another.
@@ -53,7 +53,8 @@ fn only_requests_in_flight_on_a_destroyed_host_fail() {
     day.audited_hosts = None;
     let mut checks = Checks::default();
     day.run(&mut checks, CLIENTS, OPERATIONS);
-    day.run(&mut checks, CLIENTS_WITHOUT_WEBSOCKETS, &[ROTATION]);
+    let reconnecting = [&[RECONNECTING], &CLIENTS[1..]].concat();
+    day.run(&mut checks, &reconnecting, &[ROTATION]);
     day.run(&mut checks, CLIENTS, &[QUORUM_LOSS]);
     checks.run(|| forget_and_adopt(&day).unwrap());
     day.platform.run_on_cluster("acme", &["verify"]).unwrap();

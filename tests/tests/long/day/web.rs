@@ -231,6 +231,17 @@ pub(super) fn websocket(visitor: &mut Visitor) -> Result<()> {
     Ok(())
 }
 
+/// A WebSocket that reconnects when a replaced ingress pod closes it.
+pub(super) fn reconnecting_websocket(visitor: &mut Visitor) -> Result<()> {
+    let path = format!("/chat/socket?{}", visitor.id());
+    let url = format!("wss://{}{path}", visitor.shop.host_name);
+    let mut socket = websocket::Client::open(&url, connect(visitor)?)?;
+    while visitor.stays_after(SECOND) && socket.echo(&visitor.id()).is_ok() {
+        visitor.succeeded();
+    }
+    Ok(())
+}
+
 /// One bidirectional stream for the whole day.
 pub(super) fn grpc_stream(visitor: &mut Visitor) -> Result<()> {
     grpc(visitor, "chat", |visitor| {
