@@ -31,7 +31,7 @@ NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
 NEEDS_UNPACKING_PEERS="$NEEDS_CONDA debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg"
 NEEDS_PEERS="$NEEDS_UNPACKING_PEERS linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
-NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg libnginx-mod-stream:/usr/lib/nginx/modules/ngx_stream_module.so'
+NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg'
 
 help() {
     cat <<'TEXT'

@@ -1,4 +1,4 @@
-//! Requests from a router to NGINX: in plain text, and by mutual TLS through a `stream` server.
+//! Requests from a router to NGINX: in plain text, and by mutual TLS.
 
 use std::fs;
 use std::net::TcpStream;
@@ -86,8 +86,8 @@ pub(crate) fn measure(rounds: u32) -> Result<Comparison> {
     let version = version.trim().rsplit('/').next().unwrap_or_default();
     let method = format!("- The figures are CPU time per request, user and kernel. The router and NGINX {version} each have one worker and no access log.
 - h2load sends HTTP/1.1 over {CONNECTIONS} kept-alive TLS connections to the router, on loopback. The run fails unless every response is 2xx.
-- As in a cluster, a `stream` server of the same NGINX ends TLS 1.3, verifies the router's certificate and connects to the HTTP
-  server. NGINX serves a file itself; an ingress would also proxy to a pod, in both variants.
+- As in a cluster, NGINX's HTTP server ends TLS 1.3, verifies the router's certificate and resumes no session.
+  NGINX serves a file itself; an ingress would also proxy to a pod, in both variants.
 - For \"new connection\", NGINX closes the connection after each response. This is the worst case: routers keep connections alive.");
     Ok(Comparison {
         title: "Mutual TLS from router to ingress",
@@ -120,8 +120,7 @@ fn write_files(home: &Path) -> Result<()> {
 fn nginx_configuration(home: &Path) -> String {
     let (temporary, home) = (temporary_files(home), home.display());
     format!(
-        r#"load_module /usr/lib/nginx/modules/ngx_stream_module.so;
-daemon off;
+        r#"daemon off;
 master_process off;
 pid nginx.pid;
 events {{}}
@@ -134,8 +133,6 @@ http {{
     root {home};
     location = /close {{ keepalive_timeout 0; }}
   }}
-}}
-stream {{
   geo $certificate {{ default {home}/ingress.pem; }}
   server {{
     listen 127.0.0.1:31390 ssl;
@@ -144,8 +141,9 @@ stream {{
     ssl_certificate_key $certificate;
     ssl_client_certificate {home}/routers.crt;
     ssl_verify_client on;
-    proxy_bind 127.0.0.2;
-    proxy_pass 127.0.0.1:31380;
+    ssl_session_tickets off;
+    root {home};
+    location = /close {{ keepalive_timeout 0; }}
   }}
 }}
 "#

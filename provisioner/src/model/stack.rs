@@ -32,6 +32,8 @@ pub struct Stack {
     pub runtime: Runtime,
     /// Ingress controllers of the workers. The first one gets the requests.
     pub ingress: Vec<IngressController>,
+    /// The controllers that keep their pods of 0.2.0, because no other change replaces those pods.
+    pub old_ingress_pods: Vec<IngressController>,
     /// How routers reach the ingress.
     pub mutual_tls: mutual_tls::MutualTls,
     /// Whether there is a service mesh.
@@ -81,6 +83,7 @@ impl Stack {
             kubernetes: spec.version,
             runtime: spec.runtime.unwrap_or(preferred),
             ingress: ingress::choose(spec, versions, None),
+            old_ingress_pods: Vec::new(),
             mutual_tls: mutual_tls::MutualTls::default(),
             linkerd: spec.components.linkerd,
             versions: versions.clone(),

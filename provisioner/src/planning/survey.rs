@@ -30,6 +30,7 @@ use crate::model::pki;
 use crate::model::plan::{Action, ClusterPart, Plan, Step, View, ViewPart, isolation, view};
 use crate::model::problem::{Code, Owner, Problem};
 use crate::model::recipients;
+use crate::model::render::ingress::old_pods;
 use crate::model::render::platform::Source;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
@@ -330,9 +331,13 @@ impl Wanted {
             ..ClusterPart::new(&self.spec)
         };
         cluster.can_resize |= site.environment.resize.is_some();
-        if !isolation::removed_routers(&self.view(&found)).is_empty() {
+        let view = self.view(&found);
+        if !isolation::removed_routers(&view).is_empty() {
             cluster.router_sources = guard::router_sources(site);
         }
+        let live = view.cluster.objects.as_deref().unwrap_or_default();
+        let old_pods = old_pods::controllers(view.spec, view.stack, view.images, live);
+        found.stack.old_ingress_pods = old_pods;
         found.part = cluster.into();
         Ok(found)
     }

@@ -171,7 +171,7 @@ fn client_ca(platform: &Platform) -> Result<String> {
     let object = items.find(|item| {
         item["metadata"]["name"]
             .as_str()
-            .is_some_and(|name| name.ends_with("-routers"))
+            .is_some_and(|name| name.ends_with("-mutual-tls"))
     });
     ensure!(object.is_some(), "the cluster has no CA of the routers");
     Ok(object

@@ -14,10 +14,14 @@ fn get<'a>(ingress: &'a Value, name: &str) -> Option<&'a str> {
     ingress["metadata"]["annotations"][name].as_str()
 }
 
+pub(crate) fn is_closed(ingress: &Value, template: &str) -> bool {
+    get(ingress, CLOSED).is_some_and(|it| !it.is_empty()) && template.contains(CLOSED)
+}
+
 /// The directives for each of its locations.
 pub(crate) fn directives(ingress: &Value, template: &str, cluster: &Cluster) -> String {
     let mut text = String::new();
-    if get(ingress, CLOSED).is_some_and(|it| !it.is_empty()) && template.contains(CLOSED) {
+    if is_closed(ingress, template) {
         text += "deny all; ";
     }
     for (list, directive, end) in [

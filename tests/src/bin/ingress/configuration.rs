@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::flags::Flags;
 use crate::settings::Settings;
-use crate::{annotations, verdicts};
+use crate::{annotations, servers, verdicts};
 
 pub(crate) const PID: &str = "/tmp/nginx.pid";
 pub(crate) const CERTIFICATE: &str = "/tmp/default.crt";
@@ -85,6 +85,7 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
     let mut with_tls = BTreeSet::new();
     let mut hosts: BTreeMap<String, Locations> = BTreeMap::new();
     let mut upstreams = BTreeMap::new();
+    let mut closed = String::new();
     for (ingress, rejection) in verdicts::of(flags, &cluster.ingresses) {
         if rejection.is_some() {
             continue;
@@ -98,7 +99,14 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
                 .filter_map(Value::as_str),
         );
         for rule in ingress["spec"]["rules"].as_array().into_iter().flatten() {
-            let host = rule["host"].as_str().unwrap_or("_");
+            let host = rule["host"].as_str().unwrap_or(servers::DEFAULT);
+            if let Some(server) = template
+                .filter(|it| host != servers::DEFAULT && annotations::is_closed(ingress, it))
+                .and_then(|it| servers::closed(it, host, flags.http_port))
+            {
+                closed += &server;
+                continue;
+            }
             for path in rule["http"]["paths"].as_array().into_iter().flatten() {
                 let backend = &path["backend"]["service"];
                 let Some(service) = backend["name"].as_str().filter(|_| is_plain(host)) else {
@@ -137,30 +145,34 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
             text.push_str("}\n");
         }
     }
+    text += &closed;
     // Whatever no rule names.
-    hosts.entry("_".to_owned()).or_default();
+    hosts.entry(servers::DEFAULT.to_owned()).or_default();
     let certificates = cluster.certificates();
     for (host, locations) in &hosts {
-        let default = if host == "_" { " default_server" } else { "" };
+        let is_default = host == servers::DEFAULT;
+        let default = if is_default { " default_server" } else { "" };
         let _ = write!(text, "server {{ server_name {host};");
         let is_grpc_only =
             with_tls.contains(host.as_str()) && locations.values().all(|it| it.is_grpc);
         if !(is_grpc_only && template.is_some_and(|it| it.contains("GRPCOnly"))) {
             let _ = write!(text, " listen {}{default};", flags.http_port);
         }
-        let _ = writeln!(text, " listen {}{default} ssl;", flags.https_port);
-        if let Some((file, _)) = certificates.get(host.as_str()) {
-            let _ = writeln!(
-                text,
-                "  ssl_certificate {file}; ssl_certificate_key {file};"
-            );
-        }
+        let listen = format!("{}{default}", flags.https_port);
+        let needs_tls = is_default || with_tls.contains(host.as_str());
+        let file = certificates.get(host.as_str()).map(|it| &*it.0);
+        let https = servers::https(flags.is_f5, &listen, needs_tls, file);
+        let _ = writeln!(text, " {https}");
         if with_tls.contains(host.as_str()) {
             text.push_str(settings.tls);
             text.extend((cluster.config(flags)["http2"] == "true").then_some("http2 on;"));
         }
-        let _ = writeln!(text, "{}", settings.host);
-        if host == "_" {
+        let snippets = template.map_or_else(
+            || settings.host.clone(),
+            |it| servers::f5_snippets(it, &settings.host, host, !locations.is_empty()),
+        );
+        let _ = writeln!(text, "{snippets}");
+        if is_default {
             text.push_str("  location = /healthz { access_log off; return 200; }\n");
         }
         for (
@@ -199,10 +211,9 @@ fn head(Settings { main, http, .. }: &Settings) -> String {
         "load_module /usr/lib/nginx/modules/ngx_stream_module.so;\n\
          daemon off; pid {PID}; error_log stderr warn; worker_processes 1;\n\
          {main}\n\
-         http {{ access_log /dev/stdout; server_tokens off;\n\
+         http {{ server_tokens off;\n\
          client_body_temp_path /tmp/body; proxy_temp_path /tmp/proxy; fastcgi_temp_path /tmp/fastcgi;\n\
          uwsgi_temp_path /tmp/uwsgi; scgi_temp_path /tmp/scgi;\n\
-         ssl_certificate {CERTIFICATE}; ssl_certificate_key {KEY};\n\
          proxy_http_version 1.1;\n{http}"
     )
 }

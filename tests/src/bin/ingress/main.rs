@@ -2,14 +2,17 @@
 //! follows Ingress objects and turns them into the configuration of Debian's NGINX in the same pod.
 //!
 //! Of the real ones it has the flags that are named in [`Flags`], hosts and paths, `/healthz`, the ConfigMap keys in `settings`
-//! with their defaults, addresses in Ingress objects, and F5's template and rejections. It has one certificate, its own, and
-//! knows only the annotations in `annotations`.
+//! with their defaults, addresses in Ingress objects, and F5's template and rejections. It knows
+//! only the annotations in `annotations`.
 
 mod annotations;
 mod configuration;
 mod flags;
+#[cfg(test)]
+mod mutual_tls;
 mod offline;
 mod readiness;
+mod servers;
 mod settings;
 mod slices;
 mod verdicts;

@@ -20,7 +20,7 @@ pub(crate) struct Settings {
     pub(crate) tls: &'static str,
 }
 
-/// Redirects to HTTPS by NGINX's own connection, which is plain HTTP behind a router.
+/// Redirects to HTTPS by NGINX's own connection, which is plain HTTP without mutual TLS.
 const REDIRECT: &str = "if ($scheme = http) { return 301 https://$host$request_uri; }";
 
 impl Settings {
@@ -34,6 +34,7 @@ impl Settings {
                 ("client_max_body_size", "client-max-body-size", "1m"),
                 ("proxy_buffer_size", "proxy-buffer-size", "4k"),
                 ("proxy_buffers", "proxy-buffers", "8 4k"),
+                ("keepalive_requests", "keepalive-requests", "1000"),
                 ("proxy_connect_timeout", "proxy-connect-timeout", "60s"),
                 ("proxy_read_timeout", "proxy-read-timeout", "60s"),
                 ("proxy_send_timeout", "proxy-send-timeout", "60s"),
@@ -47,7 +48,7 @@ impl Settings {
         let buffering = switch(get("proxy-buffering", "true"));
         http += &format!(
             "map $http_upgrade $connection_upgrade {{ default upgrade; '' close; }}\n\
-             proxy_buffering {buffering}; proxy_set_header X-Forwarded-Proto {scheme};\n{}\n",
+             proxy_buffering {buffering}; proxy_set_header X-Forwarded-Proto {scheme};\n{}\naccess_log /dev/stdout;\n",
             get("http-snippets", "")
         );
         // What precedes the image's own template is for closed Ingresses.
@@ -101,6 +102,7 @@ impl Settings {
             &[
                 ("client_max_body_size", "proxy-body-size", "1m"),
                 ("proxy_buffer_size", "proxy-buffer-size", "4k"),
+                ("keepalive_requests", "keep-alive-requests", "1000"),
                 ("proxy_buffering", "proxy-buffering", "off"),
                 ("proxy_request_buffering", "proxy-request-buffering", "on"),
                 (
@@ -119,6 +121,13 @@ impl Settings {
                 ("proxy_send_timeout", "proxy-send-timeout", "60"),
             ],
         );
+        http += "ssl_protocols TLSv1.2 TLSv1.3; ssl_session_cache shared:SSL:10m; ssl_session_tickets off;\n";
+        let parameters = get("access-log-params", "");
+        http += &format!("access_log /dev/stdout combined {parameters};\n");
+        if get("hsts", "true") == "true" {
+            http += "map $scheme $hsts { https 'max-age=31536000; includeSubDomains'; }\n\
+                     add_header Strict-Transport-Security $hsts always;\n";
+        }
         let trusts_router = get("use-forwarded-headers", "false") == "true";
         if trusts_router {
             http += &real_ip(

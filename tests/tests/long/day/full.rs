@@ -21,11 +21,14 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("a setting reloads", |day| day.set("router.limits.head_fields", 120, Router::Stays)),
     ("a setting needs a new process", |day| day.set("router.timeouts.client_keepalive", "40s", Router::IsReplaced)),
     ("globex backs up its database", |day| day.back_up("globex")),
-    ("every secret is replaced", |day| day.platform.rotate()),
-    ("acme uses gatehouse", Day::use_client),
     ("acme deploys again", |day| day.shops[ACME].deploy()),
     ("globex switches the gateway on", |day| day.platform.update("globex", &json!({"gateway": true}), &day.office)),
     ("the drain timeout passes", Day::outlast_drain),
+];
+
+const ROTATION: &[(&str, Operation)] = &[
+    ("every secret is replaced", Day::rotate),
+    ("acme uses gatehouse", Day::use_client),
 ];
 
 /// Who uses which tenant, from where.
@@ -40,12 +43,16 @@ const CLIENTS: &[Client] = &[
     Client::new("mobile-download", GLOBEX, MOBILE, web::download_h2),
     Client::new("events", GLOBEX, OVERSEAS, web::events).times(3),
     Client::new("login", GLOBEX, OFFICE, web::log_in),
-    Client::new("websocket", ACME, MOBILE, web::websocket),
-    Client::new("grpc-stream", ACME, OVERSEAS, web::grpc_stream),
     Client::new("grpc-call", ACME, OFFICE, web::grpc_call),
     Client::new("kubectl-watch", ACME, OFFICE, owners::watch),
     Client::new("kubectl-exec", GLOBEX, OFFICE, owners::exec),
     Client::new("postgres", GLOBEX, OFFICE, owners::write_rows),
+];
+
+/// These streams end when the ingress pods are replaced, as they are for new client CAs.
+const STREAMS: &[Client] = &[
+    Client::new("websocket", ACME, MOBILE, web::websocket),
+    Client::new("grpc-stream", ACME, OVERSEAS, web::grpc_stream),
 ];
 
 /// These sessions end when a worker's TCP relay restarts, as it does in a cluster's upgrade of Gatehouse.
@@ -66,14 +73,15 @@ const OVERSEAS: Shape = Shape::new(10_000, Duration::from_millis(200));
 fn no_visitor_loses_a_request() {
     let mut day = start().unwrap();
     let mut checks = Checks::default();
-    let everyone = [CLIENTS, SESSIONS].concat();
+    let everyone = [CLIENTS, STREAMS, SESSIONS].concat();
     day.run(&mut checks, &everyone, &[release::PLATFORM_UPGRADE]);
     day.run(
         &mut checks,
-        CLIENTS,
+        &[CLIENTS, STREAMS].concat(),
         &[release::FLEET_UPGRADE, release::CLIENT_UPGRADE],
     );
     day.run(&mut checks, &everyone, OPERATIONS);
+    day.run(&mut checks, &[CLIENTS, SESSIONS].concat(), ROTATION);
     day.platform.run_on_cluster("globex", &["verify"]).unwrap();
 }
 
@@ -115,6 +123,21 @@ impl Day {
             found == expected,
             "router: {found:?}, expected {expected:?}"
         );
+        Ok(())
+    }
+
+    /// The ingress pods that replace those of the last release have no relay.
+    fn rotate(&mut self) -> Result<()> {
+        self.platform.rotate()?;
+        let mounted = "get daemonset/nginx-ingress -n=ingress-nginx -o=jsonpath={..configMap.name}";
+        for shop in &self.shops {
+            let mounted = crate::kubectl(&shop.owner, mounted)?;
+            ensure!(
+                mounted.contains("nginx-ingress-mutual-tls"),
+                "the ingress of {} mounts {mounted}",
+                shop.host_name
+            );
+        }
         Ok(())
     }
 

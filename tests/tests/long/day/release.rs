@@ -75,7 +75,13 @@ fn upgrade_platform(day: &mut Day) -> Result<()> {
 }
 
 fn upgrade_fleet(day: &mut Day) -> Result<()> {
+    let before = ingress_pods(day)?;
     day.database.writing(|| day.platform.upgrade_fleet())?;
+    let after = ingress_pods(day)?;
+    ensure!(
+        after == before,
+        "the ingress pods {before:?} were replaced by {after:?}, which ends WebSockets"
+    );
     let is_guarded = |host: &&RealHost| {
         host.succeed(&["systemctl", "is-enabled", "nodeguard"])
             .is_ok()
@@ -87,6 +93,12 @@ fn upgrade_fleet(day: &mut Day) -> Result<()> {
         "only {upgraded} node guards run the new binary"
     );
     day.database.check("the upgrade of Gatehouse")
+}
+
+/// Returns the names of each cluster's ingress pods.
+fn ingress_pods(day: &Day) -> Result<Vec<String>> {
+    let list = |shop: &Shop| crate::kubectl(&shop.owner, "get pods -n=ingress-nginx -o=name");
+    day.shops.iter().map(list).collect()
 }
 
 /// The new client continues with the login and the kubeconfig that the old one has stored.

@@ -14,6 +14,7 @@ use harness::cluster::provisioned::{Person, Site, objects, shop};
 use harness::cluster::wait;
 use serde_json::json;
 
+use super::mutual_tls::only_routers_reach;
 use super::{SharedCluster, WORKERS};
 use crate::kubectl;
 
@@ -40,6 +41,9 @@ pub(crate) fn serve_routes(cluster: &mut SharedCluster) {
 
     let mut checks = Checks::default();
     checks.run(|| the_application_sees_its_client(site, person));
+    for host in [BLOG, "shop-apps-acme-7.k8s.example.org"] {
+        checks.run(|| only_routers_reach(site, host));
+    }
     checks.run(|| streams_work(site, person));
     checks.run(|| traefik_is_replaced_without_a_failed_request(person));
     checks.run(|| a_deleted_gateway_is_restored(site, person));

@@ -3,6 +3,7 @@
 use harness::checks::Checks;
 use harness::cluster::provisioned::{Person, Site, ZONE, shop};
 use harness::cluster::wait;
+use harness::tool::Tool;
 use serde_json::json;
 
 use super::{CLUSTER, SharedCluster};
@@ -68,12 +69,36 @@ fn each_side_verifies_the_other(site: &Site) {
             .unwrap();
         assert_eq!(result["error"].is_null(), passes, "{probe}: {result}");
     }
+    only_routers_reach(site, &format!("shop-apps-{CLUSTER}.{ZONE}"));
+}
+
+/// Requests a host from a router's address, which the node guard admits, but without the routers' certificate.
+pub(super) fn only_routers_reach(site: &Site, host: &str) {
+    let home = site.fleet.home();
+    let other = site.fleet.ca.issue_client("spiffe://gatehouse/router");
+    other.unwrap().write(home, "other-client").unwrap();
+    let worker = site.host("w1").host().v4.to_string();
+    for certificate in ["", "--cert other-client.crt --key other-client.key"] {
+        for name in ["ingress.gatehouse.internal", host, &worker] {
+            for version in ["--http1.1", "--http2"] {
+                let line = format!(
+                    "-sk -m 20 {version} {certificate} -HHost:{host} --connect-to ::{worker}:31390 https://{name}/"
+                );
+                let curl = Tool::new("curl").args(line.split_whitespace()).folder(home);
+                let router = &site.fleet.routers[0].host.namespace;
+                let output = curl.namespace(Some(router)).run().unwrap();
+                // A failed handshake, a closed connection or a reset stream, and not a timeout or a closed port.
+                let is_refused = matches!(output.status.code(), Some(16 | 35 | 52 | 56 | 92));
+                assert!(is_refused, "{line}: {output:?}");
+            }
+        }
+    }
 }
 
 fn forwarded_headers_count_from_routers_only(site: &Site, person: &Person) {
-    let seen = person
-        .get(&format!("{}cgi-bin/forwarded", shop(CLUSTER)))
-        .unwrap();
+    let url = format!("{}cgi-bin/forwarded", shop(CLUSTER));
+    let seen = person.curl(&["-D-", &url]).unwrap();
+    assert!(!seen.to_lowercase().contains("strict-transport"), "{seen}");
     let client = site.fleet.client.v4;
     for header in [
         &*format!("FOR={client}"),
@@ -146,7 +171,7 @@ fn rotations_lose_no_request(site: &Site, person: &Person) {
     without_loss(site, person, "client-ca-rotation", &[&["apply"]]);
     let trusted = [
         "get",
-        "configmap/nginx-ingress-routers",
+        "configmap/nginx-ingress-mutual-tls",
         "-n=ingress-nginx",
         r"-o=jsonpath={.data.ca\.crt}",
     ];

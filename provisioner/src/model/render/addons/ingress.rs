@@ -7,6 +7,7 @@ mod fallback;
 mod forwarded;
 mod ingress_nginx;
 mod mutual_tls;
+pub(crate) mod old_pods;
 
 pub use agent::ingress_guard::CLASS;
 use agent::sha256;
@@ -149,6 +150,15 @@ fn node_ports(controller: IngressController) -> Manifest {
         name: NODE_PORTS,
         objects: vec![object(SERVICE, NAMESPACE, NAME, service)],
     }
+}
+
+/// The parameters that buffer the access log, unless the operator's keys say where to log: NGINX rejects a buffer for syslog, and
+/// two different buffers for one file. Up to 4 KiB, the writes of several workers to a pipe do not interleave.
+fn log_buffer(overrides: &[(String, String)]) -> Option<&'static str> {
+    let is_set = |(key, value): &(String, String)| {
+        key.ends_with("access-log-path") || value.contains("access_log")
+    };
+    (!overrides.iter().any(is_set)).then_some("buffer=4k flush=1s")
 }
 
 /// What a controller is made of: rights in the whole cluster and at home, its configuration, and its class.

@@ -1,9 +1,10 @@
 //! Registrars and controllers at each stage of mutual TLS.
 
+use config::cluster::IngressController;
 use serde_json::Value;
 
 use super::*;
-use crate::model::stack::ingress::ALL;
+use crate::model::stack::ingress::{ALL, image};
 use crate::model::stack::mutual_tls::Stage;
 
 fn cluster(stage: Stage, more: &str) -> Cluster {
@@ -63,11 +64,92 @@ fn old_pods_can_load_the_config_map_and_pods_are_replaced_only_once() {
 }
 
 #[test]
+fn pods_of_0_2_0_keep_their_relay_until_they_are_replaced() {
+    let cluster = cluster(Stage::Enforced, "");
+    for config in objects(&cluster, "ConfigMap").map(|it| it.to_string()) {
+        for kept in ["include /etc/gatehouse-routers/*.conf;", "127.0.0.2 0;"] {
+            assert!(config.contains(kept), "{config}");
+        }
+    }
+    // kubelet would remove the relay from their mount if its ConfigMap changed.
+    for controller in ALL {
+        let manifest = ingress::controller(controller, &cluster.spec, &cluster.stack, "image");
+        let name = format!("{}-routers", ingress::name(controller));
+        let mut objects = manifest.objects.iter();
+        assert!(objects.all(|it| it["metadata"]["name"] != *name));
+    }
+}
+
+/// Returns a cluster with both controllers, and its objects with the pods of 0.2.0.
+fn cluster_of_0_2_0(stage: Stage) -> (Cluster, Vec<Value>) {
+    let mut cluster = cluster(stage, "");
+    cluster.stack.ingress = ALL.to_vec();
+    cluster.stack.old_ingress_pods = ALL.to_vec();
+    let manifests = cluster.manifests().into_iter();
+    let live = manifests.flat_map(|it| it.objects).collect();
+    cluster.stack.old_ingress_pods.clear();
+    (cluster, live)
+}
+
+fn kept_controllers(cluster: &Cluster, live: &[Value]) -> Vec<IngressController> {
+    ingress::old_pods::controllers(&cluster.spec, &cluster.stack, &cluster.images, live)
+}
+
+#[test]
+fn pods_of_0_2_0_stay_through_changes_that_do_not_replace_pods() {
+    for stage in [Stage::Off, Stage::Listening, Stage::Enforced] {
+        let (mut cluster, mut live) = cluster_of_0_2_0(stage);
+        assert_eq!(kept_controllers(&cluster, &live), ALL, "{stage:?}");
+        cluster.spec.routers.clear();
+        for set in live.iter_mut().filter(|it| it["kind"] == "DaemonSet") {
+            let annotations = &mut set["spec"]["template"]["metadata"]["annotations"];
+            annotations["kubectl.kubernetes.io/restartedAt"] = "2027-01-01T00:00:00Z".into();
+        }
+        assert_eq!(kept_controllers(&cluster, &live), ALL, "{stage:?}");
+    }
+}
+
+#[test]
+fn a_change_that_replaces_the_pods_of_0_2_0_brings_the_current_ones_for_good() {
+    let changes: [fn(&mut Cluster); 5] = [
+        |it| it.stack.mutual_tls.router_ca = "another".into(),
+        |it| it.stack.mutual_tls.stage = Stage::Off,
+        |it| it.stack.linkerd = true,
+        |it| it.images = ALL.map(|it| (image(it).into(), "newer".into())).into(),
+        |it| {
+            it.spec.ingress_config.f5 = vec![("key".into(), "value".into())];
+            it.spec.ingress_config.ingress_nginx = vec![("key".into(), "value".into())];
+        },
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let (mut cluster, live) = cluster_of_0_2_0(Stage::Enforced);
+        change(&mut cluster);
+        assert_eq!(kept_controllers(&cluster, &live), [], "change {number}");
+    }
+    let (cluster, _) = cluster_of_0_2_0(Stage::Enforced);
+    let current = Vec::from_iter(cluster.manifests().into_iter().flat_map(|it| it.objects));
+    assert_eq!(kept_controllers(&cluster, &current), []);
+    assert_eq!(kept_controllers(&cluster, &[]), []);
+}
+
+#[test]
+fn pods_with_the_listener_can_load_the_config_map_of_passthrough() {
+    let cluster = cluster(Stage::Off, "edge: {apps: {passthrough: true}}");
+    for config in objects(&cluster, "ConfigMap") {
+        assert!(config.to_string().contains("$gatehouse_untrusted {"));
+    }
+}
+
+#[test]
 fn the_operators_keys_cannot_drop_the_listener_or_the_trust_in_it() {
-    let more = "ingress_config: {f5: {stream-snippets: x, set-real-ip-from: 192.0.2.1}, \
-                ingress-nginx: {stream-snippet: x, proxy-real-ip-cidr: 192.0.2.1}}";
+    let more = "ingress_config: {f5: {http-snippets: x, server-snippets: x, set-real-ip-from: 192.0.2.1}, \
+                ingress-nginx: {http-snippet: x, server-snippet: x, proxy-real-ip-cidr: 192.0.2.1}}";
     for config in objects(&cluster(Stage::Enforced, more), "ConfigMap") {
-        for kept in [r"*.conf;\nx", "127.0.0.2,10.0.0.0/29,192.0.2.1"] {
+        for kept in [
+            "/http*.conf;",
+            "/server*.conf;",
+            "127.0.0.2,10.0.0.0/29,192.0.2.1",
+        ] {
             assert!(config.to_string().contains(kept), "{config}");
         }
     }
@@ -88,6 +170,17 @@ fn keepalive_min_timeout_is_set_once_and_only_where_nginx_has_it() {
             [0, expected],
             "{version}"
         );
+    }
+}
+
+#[test]
+fn the_access_log_is_buffered_unless_the_operator_redirects_it() {
+    let own = "ingress_config: {f5: {http-snippets: 'access_log /dev/stdout combined buffer=64k;'}, \
+               ingress-nginx: {access-log-path: 'syslog:server=192.0.2.1'}}";
+    for (more, expected) in [("", true), (own, false)] {
+        let configs = objects(&cluster(Stage::Enforced, more), "ConfigMap");
+        let is_buffered = configs.map(|it| it.to_string().contains("buffer=4k flush=1s"));
+        assert_eq!(is_buffered, [expected; 2], "{more}");
     }
 }
 

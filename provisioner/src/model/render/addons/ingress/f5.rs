@@ -7,9 +7,10 @@ use agent::ingress_guard;
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
+use super::mutual_tls::{HTTP_INCLUDE, SERVER_INCLUDE};
 use super::{
     CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, fallback, field,
-    forwarded, mutual_tls, objects,
+    forwarded, mutual_tls, objects, old_pods,
 };
 use crate::model::render::manifest::{CONFIG_MAP, Manifest, cluster_rights, object, rule};
 use crate::model::render::registrar::api_name;
@@ -45,10 +46,16 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     );
     let pod = &mut set["spec"]["template"];
     pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
+    let mut revision = template::revision();
+    let mut fallback_server = fallback::server(spec, HTTP);
+    if stack.old_ingress_pods.contains(&IngressController::F5) {
+        old_pods::TEMPLATE_REVISION.clone_into(&mut revision);
+        fallback_server = fallback_server.as_deref().map(old_pods::fallback_server);
+    }
     // It reads the template only at startup.
-    pod["metadata"]["annotations"]["gatehouse/template"] = template::revision().into();
+    pod["metadata"]["annotations"]["gatehouse/template"] = revision.into();
     // A running controller would hide a configuration that NGINX rejects.
-    if let Some(server) = fallback::server(spec, HTTP) {
+    if let Some(server) = fallback_server {
         pod["metadata"]["annotations"]["gatehouse/gateway"] = agent::sha256::of(server).into();
     }
     objects.extend(mutual_tls::with_listener(
@@ -66,11 +73,12 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
 /// Limits and timeouts that match the router's defaults, and the operator's own keys.
 fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     let mut defaults = json!({
-        // The router terminates TLS and redirects plain HTTP. `ssl-redirect` looks at NGINX's own connection and would loop;
+        // The router terminates TLS and redirects plain HTTP. `ssl-redirect` would loop without mutual TLS;
         // `redirect-to-https` makes X-Forwarded-Proto https.
         "ssl-redirect": "false",
         "redirect-to-https": "true",
-        "stream-snippets": mutual_tls::stream_snippet(),
+        "stream-snippets": old_pods::RELAY_INCLUDE,
+        "keepalive-requests": mutual_tls::REQUESTS_PER_CONNECTION,
         "client-max-body-size": "0",
         "proxy-buffering": "false",
         "proxy-buffer-size": HEAD_SIZE,
@@ -91,7 +99,8 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     });
     let passthrough = stack.mutual_tls.stage.is_passthrough(spec);
     let mut snippets = format!(
-        "{}large_client_header_buffers 4 {HEAD_SIZE};\n\
+        "{}{HTTP_INCLUDE}\n\
+         large_client_header_buffers 4 {HEAD_SIZE};\n\
          proxy_request_buffering off;\n\
          proxy_socket_keepalive on;\n\
          underscores_in_headers on;\n\
@@ -99,12 +108,15 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
          absolute_redirect off;\n",
         template::variables(passthrough)
     );
+    let mut server_snippets = format!("{SERVER_INCLUDE}\n");
     // With passthrough, no router removes the headers that a client sends.
-    if !passthrough {
+    if passthrough {
+        snippets += forwarded::PASSTHROUGH_HTTP_SNIPPET;
+    } else {
         defaults["real-ip-header"] = "X-Forwarded-For".into();
         defaults["real-ip-recursive"] = "true".into();
         defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
-        defaults["server-snippets"] = forwarded::SERVER_SNIPPET.into();
+        server_snippets += forwarded::SERVER_SNIPPET;
         snippets += &forwarded::http_snippet(spec);
         snippets.extend(fallback::server(spec, HTTP));
     }
@@ -113,12 +125,17 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         snippets += "http2 on;\n";
     }
     snippets += keepalive_across_reloads(spec, stack);
+    if let Some(buffer) = super::log_buffer(&spec.ingress_config.f5) {
+        // Its key `access-log` accepts only syslog. A buffer belongs to the file, so this log, which stays empty, gives it one.
+        snippets.extend(["access_log /dev/stdout combined ", buffer, " if=0;\n"]);
+    }
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
         // statuses, so they must not mark its pods as failed.
         snippets += "proxy_next_upstream error timeout http_502 http_503 http_504;\nproxy_next_upstream_tries 3;\n";
         defaults["max-fails"] = "0".into();
     }
+    defaults["server-snippets"] = server_snippets.into();
     defaults[SNIPPETS] = snippets.into();
     super::config(defaults, &spec.ingress_config.f5)
 }

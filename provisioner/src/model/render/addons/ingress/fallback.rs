@@ -3,6 +3,7 @@
 
 use config::cluster::ClusterSpec;
 
+use super::mutual_tls::SERVER_INCLUDE;
 use super::{CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, forwarded};
 use crate::model::render::addons::gateway;
 use crate::model::render::ingress_certificate::SERVER_NAME;
@@ -48,6 +49,7 @@ keepalive 64;
     text += &format!(
         r#"server {{
 listen {port};
+{SERVER_INCLUDE}
 server_name "~^(?!0-apps-|{SERVER_NAME}$).*[a-z]$";
 set_real_ip_from {trusted};
 real_ip_header X-Forwarded-For;

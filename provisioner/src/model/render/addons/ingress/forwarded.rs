@@ -2,9 +2,9 @@
 
 use config::cluster::ClusterSpec;
 
-use super::mutual_tls::RELAY;
+use super::old_pods::RELAY;
 
-/// The sources of routers' requests: the mutual TLS listener, and the routers' own addresses where they use plain HTTP.
+/// The sources of routers' requests.
 pub(super) fn sources(spec: &ClusterSpec) -> Vec<String> {
     let routers = spec.routers.iter().flat_map(|it| &it.addresses);
     [RELAY.to_owned()]
@@ -18,6 +18,9 @@ pub(super) fn http_snippet(spec: &ClusterSpec) -> String {
     let routers = sources(spec).join(" 0; ");
     format!("geo $realip_remote_addr $gatehouse_untrusted {{ default 1; {routers} 0; }}\n")
 }
+
+/// The same with passthrough, where no request is a router's. Pods that still have the mutual TLS listener need the variable.
+pub(super) const PASSTHROUGH_HTTP_SNIPPET: &str = "geo $gatehouse_untrusted { default 1; }\n";
 
 /// For every `server` block. Both controllers read the headers from these variables. That of `X-Forwarded-For` is read-only.
 pub(super) const SERVER_SNIPPET: &str = "\

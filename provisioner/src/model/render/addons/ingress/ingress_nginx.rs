@@ -3,9 +3,10 @@
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
+use super::mutual_tls::{HTTP_INCLUDE, SERVER_INCLUDE};
 use super::{
     CLASS, CONNECT_SECONDS, CONNECTION_HEADER, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field,
-    forwarded, mutual_tls, objects,
+    forwarded, mutual_tls, objects, old_pods,
 };
 use crate::model::render::manifest::{Manifest, rule};
 use crate::model::render::registrar::api_name;
@@ -44,7 +45,8 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
 fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     let mut defaults = json!({
         "use-forwarded-headers": "false",
-        "stream-snippet": mutual_tls::stream_snippet(),
+        "stream-snippet": old_pods::RELAY_INCLUDE,
+        "keep-alive-requests": mutual_tls::REQUESTS_PER_CONNECTION,
         "allow-snippet-annotations": "false",
         "proxy-body-size": "0",
         "proxy-request-buffering": "off",
@@ -59,11 +61,16 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // By default a reload closes WebSockets after four minutes.
         "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
     });
-    let mut snippet = format!("proxy_socket_keepalive on;\n{CONNECTION_HEADER}");
+    let mut snippet = format!("proxy_socket_keepalive on;\n{CONNECTION_HEADER}{HTTP_INCLUDE}\n");
     // Its template takes the `Connection` header from this variable.
-    let mut server_snippet = "set $connection_upgrade $gatehouse_connection;\n".to_owned();
+    let mut server_snippet =
+        format!("{SERVER_INCLUDE}\nset $connection_upgrade $gatehouse_connection;\n");
     // With passthrough, no router removes the headers that a client sends.
-    if !stack.mutual_tls.stage.is_passthrough(spec) {
+    if stack.mutual_tls.stage.is_passthrough(spec) {
+        snippet += forwarded::PASSTHROUGH_HTTP_SNIPPET;
+    } else {
+        // It would add the header to every response over mutual TLS. The routers have their own setting.
+        defaults["hsts"] = "false".into();
         defaults["use-forwarded-headers"] = "true".into();
         defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
         server_snippet += forwarded::SERVER_SNIPPET;
@@ -75,6 +82,9 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     if version.is_some_and(|it| (stack::at(1, 13, 0)..stack::at(1, 13, 3)).contains(&it)) {
         // These releases default to 8k, which NGINX rejects beside larger buffers.
         defaults["proxy-busy-buffers-size"] = HEAD_SIZE.into();
+    }
+    if let Some(buffer) = super::log_buffer(&spec.ingress_config.ingress_nginx) {
+        defaults["access-log-params"] = buffer.into();
     }
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status.
@@ -128,6 +138,15 @@ fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
         "timeoutSeconds": 2,
         "failureThreshold": 5,
     });
+    let https = if stack
+        .old_ingress_pods
+        .contains(&IngressController::IngressNginx)
+    {
+        HTTPS
+    } else {
+        // A snippet could not make its default server the default of another port, and does not reach its www redirects.
+        mutual_tls::https_port(stack, HTTPS)
+    };
     json!({
         "name": "controller",
         "image": image,
@@ -142,7 +161,7 @@ fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
             "--watch-ingress-without-class=true",
             format!("--configmap=$(POD_NAMESPACE)/{NAME}"),
             format!("--http-port={HTTP}"),
-            format!("--https-port={HTTPS}"),
+            format!("--https-port={https}"),
             // The same address as F5's controller writes: both may run at once.
             format!("--publish-status-address={}", api_name(spec)),
             // It serves on until every worker's kube-proxy has heard that it goes.
@@ -152,7 +171,7 @@ fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
             field("POD_NAME", "metadata.name"),
             field("POD_NAMESPACE", "metadata.namespace"),
         ],
-        "ports": mutual_tls::ports(stack, HTTP, HTTPS),
+        "ports": mutual_tls::ports(stack, HTTP, https),
         "lifecycle": {"preStop": {"exec": {"command": ["/wait-shutdown"]}}},
         "livenessProbe": probe,
         "readinessProbe": probe,

@@ -2,6 +2,7 @@
 //! all Ingresses, passes the router's forwarded headers on or restricts an Ingress by address, so the image's own template is patched.
 
 use super::super::CONNECTION_HEADER;
+use super::super::mutual_tls::{DEFAULT_INCLUDE, PORT, SERVER_INCLUDE};
 
 /// The template's name, in the root directory of the image and in the ConfigMap that holds the patched copy.
 pub const FILE: &str = "nginx.ingress.tmpl";
@@ -48,17 +49,57 @@ const PATCHES: [Patch; 6] = [
 ];
 
 /// Replacements that few Ingresses depend on, so a template without these texts is still usable.
-const OPTIONAL_PATCHES: [[&str; 2]; 3] = [
-    // Behind a router, NGINX's own connection is plain HTTP, so `ssl-redirect` would loop.
+const OPTIONAL_PATCHES: [[&str; 2]; 4] = [
+    // Without mutual TLS, a router's connection is plain HTTP, so `ssl-redirect` would loop.
     ["if ($scheme = http)", "if ($gatehouse_scheme = http)"],
-    // A host with only gRPC backends would not listen on the HTTP port, which the routers' listener relays to.
+    // A host with only gRPC backends would not listen on the HTTP port, where another server would get its requests.
     ["if not $server.GRPCOnly", "if true"],
     // Error pages have no grpc-status. With another type, clients derive it from the HTTP status.
     ["default_type application/grpc;", "default_type text/plain;"],
+    // A brace in a literal path could add a server. Regular expressions are quoted already, and no path has a space.
+    [
+        "{{  makeLocationPath $location $.Ingress.Annotations | printf }}",
+        r#"{{range split (makeLocationPath $location $.Ingress.Annotations | printf) " "}}{{with .}} {{if eq (slice . 0 1) "/"}}{{printf "%q" .}}{{else}}{{.}}{{end}}{{end}}{{end}}"#,
+    ],
 ];
 
-/// Precedes the template, which becomes its `else` branch.
-const CLOSED: &str = include_str!("closed.tmpl");
+/// Annotations' values that the controller writes unquoted and barely checks. They could add directives, such as a `break` before
+/// the check of the router's certificate, or a server without that check. Older templates lack some of them.
+const UNQUOTED: [&str; 7] = [
+    "$server.SSLCiphers",
+    "$upstream.LBMethod",
+    "$upstream.StickyCookie",
+    "$server.ProxyRedirectFrom",
+    "$server.ProxyRedirectTo",
+    "$location.ProxyRedirectFrom",
+    "$location.ProxyRedirectTo",
+];
+
+/// Writes each word of a value as one argument.
+fn quoted(value: &str) -> String {
+    format!(
+        r#"{{{{range split {value} " "}}}}{{{{with .}}}} {{{{printf "%q" .}}}}{{{{end}}}}{{{{end}}}}"#
+    )
+}
+
+/// Starts the loop over the lines of a server's snippets.
+const SNIPPETS: &str = "{{- range $value := $server.ServerSnippets}}";
+
+/// Replaces [`SNIPPETS`], so that the controller's default server is the default on the routers' port too. It has snippets only if
+/// an Ingress has no host, and must not listen twice then.
+fn snippets() -> String {
+    let default = format!(r#"{{{{- if eq $server.Name "_"}}}} {DEFAULT_INCLUDE}{{{{end}}}}"#);
+    let is_duplicate = format!(r#"and (eq $server.Name "_") (eq $value "{SERVER_INCLUDE}")"#);
+    format!("{default}{SNIPPETS}{{{{if {is_duplicate}}}}}{{{{continue}}}}{{{{end}}}}")
+}
+
+/// Precedes the template, which becomes its `else` branch. A closed host listens on the routers' port too, or a wildcard host or
+/// the gateway would get its requests. NGINX would reject it if `listen-ports` added that port again.
+fn closed() -> String {
+    include_str!("closed.tmpl")
+        .replace("SERVER_INCLUDE", SERVER_INCLUDE)
+        .replace("ROUTERS_PORT", &PORT.to_string())
+}
 
 /// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
 const VARIABLES: &str = "\
@@ -90,7 +131,9 @@ pub(super) fn revision() -> String {
     agent::sha256::of(
         PATCHES.map(|it| [it.old, it.new].concat()).concat()
             + &OPTIONAL_PATCHES.concat().concat()
-            + CLOSED,
+            + &UNQUOTED.map(quoted).concat()
+            + &snippets()
+            + &closed(),
     )
 }
 
@@ -111,12 +154,27 @@ pub fn patch(template: &str) -> Result<String, String> {
     for [old, new] in OPTIONAL_PATCHES {
         text = text.replace(old, new);
     }
-    Ok(format!("{CLOSED}{text}\n{{{{end}}}}\n"))
+    for value in UNQUOTED {
+        text = text.replace(&["{{", value, "}}"].concat(), &quoted(value));
+    }
+    let text = text.replace(SNIPPETS, &snippets());
+    Ok(format!("{}{text}\n{{{{end}}}}\n", closed()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_value_of_an_annotation_is_written_unquoted() {
+        let required = PATCHES.map(|it| it.old).join("\n");
+        for value in UNQUOTED {
+            let action = ["{{", value, "}}"].concat();
+            let patched = patch(&format!("{required}\ndirective {action};")).unwrap();
+            assert!(!patched.contains(&action), "{value}");
+            assert!(patched.contains(&format!("directive {{{{range split {value} ")));
+        }
+    }
 
     #[test]
     fn every_patch_applies_everywhere_or_is_named() {
