@@ -140,7 +140,7 @@ fn press(host: &Host) {
         client.send("GET /watch HTTP/1.1\r\nHost: small.example.org\r\n\r\n")?;
         Ok(client)
     };
-    // A window narrows when its upload pauses, so only simultaneous uploads use up a share. The neighbour's comes last.
+    // A window narrows when its upload pauses, so only simultaneous uploads use up a share.
     let mut uploads = Vec::new();
     wait::until_true("the upload share to run out", || {
         thread::scope(|scope| {
@@ -170,6 +170,7 @@ fn press(host: &Host) {
         })
         .unwrap();
     }
+    assert!(upload(edge, NEIGHBOUR).unwrap().1 > 64 << 10);
     drop(held);
     add_domains(edge, "greedy", 50);
     let end = Instant::now() + Duration::from_secs(45);
