@@ -410,6 +410,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_replaced_process_does_not_overwrite_what_is_saved() {
+        let state = tempfile::tempdir().unwrap();
+        let configuration = tempfile::NamedTempFile::new().unwrap();
+        let last_good = LastGood::new(state.path(), configuration.path());
+        let addresses = |address: &str| {
+            let name = HostName::parse("shop.example.org").unwrap();
+            Addresses::from_iter([(name, vec![address.parse().unwrap()])])
+        };
+        let keeping = last_good.clone().keep().unwrap();
+        keeping.tell(None, &addresses("192.0.2.1"));
+        keeping.stop();
+        keeping.tell(None, &addresses("192.0.2.2"));
+        drop(keeping);
+        assert_eq!(last_good.addresses(), addresses("192.0.2.1"));
+    }
+
+    #[test]
     fn the_files_and_addresses_that_released_versions_kept_are_read() {
         let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
         for (commit, configuration, routes, host, names) in [
