@@ -70,6 +70,7 @@ impl Day {
         database_shop: usize,
     ) -> Result<Self> {
         use_cubic(&platform)?;
+        force_cubic(&office.namespace)?;
         Ok(Self {
             database: Database::install(shops[database_shop].owner.clone())?,
             user: release::log_in(&platform, &shops[ACME], &office)?,
@@ -162,16 +163,21 @@ impl Day {
     }
 }
 
-/// CUBIC on a route would override the router's own choice, so edge hosts get it only towards the platform's hosts.
 fn use_cubic(platform: &Platform) -> Result<()> {
-    let hosts = || platform.site.hosts.iter().map(|it| it.host());
-    for host in hosts() {
-        if platform.edge().any(|it| it.host().name == host.name) {
-            let others = Vec::from_iter(hosts().map(|it| it.v4).filter(|it| *it != host.v4));
-            force_cubic_towards(&host.namespace, &others)?;
-        } else {
+    for host in platform.site.hosts.iter().map(|it| it.host()) {
+        if !platform.edge().any(|it| it.host().name == host.name) {
             force_cubic(&host.namespace)?;
         }
+    }
+    use_cubic_on_edge(platform)
+}
+
+/// CUBIC on a route would override the router's own choice, so edge hosts get it only towards the platform's hosts.
+fn use_cubic_on_edge(platform: &Platform) -> Result<()> {
+    for host in platform.edge().map(|it| it.host()) {
+        let addresses = platform.site.hosts.iter().map(|it| it.host().v4);
+        let others = Vec::from_iter(addresses.filter(|it| *it != host.v4));
+        force_cubic_towards(&host.namespace, &others)?;
     }
     Ok(())
 }

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use harness::clients::browser::Browser;
-use harness::cluster::wait;
 use harness::hosts::namespace::Namespace;
-use serde_json::json;
 
 use super::visitor::Visitor;
+use super::web::load_page;
 
 const DOWNLOADS: usize = 24;
 const DOWNLOAD_BYTES: usize = 50_000;
@@ -22,13 +21,7 @@ pub(super) struct Http3Page(Browser);
 impl Http3Page {
     pub(super) fn open(namespace: &Namespace, name: &str, router: IpAddr) -> Result<Self> {
         let mut browser = Browser::visiting_over_http3(namespace, name, router)?;
-        let url = format!("https://{name}/gallery/0/0");
-        let navigation = browser.call("Page.navigate", json!({"url": url}))?;
-        ensure!(navigation["errorText"].is_null(), "{navigation}");
-        let is_loaded = format!("document.URL == '{url}' && document.readyState == 'complete'");
-        wait::until_true("the page to load", || {
-            browser.evaluate(&is_loaded).is_ok_and(|it| it == true)
-        })?;
+        load_page(&mut browser, &format!("https://{name}/gallery/0/0"))?;
         Ok(Self(browser))
     }
 

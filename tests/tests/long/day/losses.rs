@@ -114,6 +114,7 @@ fn lose(day: &mut Day, old: &str, new: &str) -> Result<()> {
     day.platform.replace(old, new)?;
     // The hosts' disks share this machine's memory.
     day.platform.site.hosts.retain(|it| it.host().name != old);
+    super::use_cubic_on_edge(&day.platform)?;
     day.dns.add(day.platform.site.host(new).host().v4);
     wait::until_ok("the platform to be healthy", || status(&day.platform))?;
     let after = stored(&day.platform)?;

@@ -32,17 +32,7 @@ pub(super) fn browse(visitor: &mut Visitor) -> Result<()> {
     let mut browser = Browser::visiting(&visitor.namespace, &name, visitor.router.ip())?;
     while visitor.stays_after(SECOND) {
         let page = format!("/gallery/{IMAGES}/{IMAGE_BYTES}?{}", visitor.id());
-        let url = format!("https://{name}{page}");
-        let navigation = browser.call("Page.navigate", json!({"url": url}))?;
-        ensure!(
-            navigation["errorText"].is_null(),
-            "{}",
-            navigation["errorText"]
-        );
-        let is_loaded = format!("document.URL == '{url}' && document.readyState == 'complete'");
-        wait::until_true("the page to load", || {
-            browser.evaluate(&is_loaded).is_ok_and(|it| it == true)
-        })?;
+        load_page(&mut browser, &format!("https://{name}{page}"))?;
         let mut responses: Vec<(String, u16, usize)> =
             serde_json::from_value(browser.evaluate(RESPONSES)?)?;
         responses.retain(|(path, status, bytes)| {
@@ -57,6 +47,17 @@ pub(super) fn browse(visitor: &mut Visitor) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Navigates to `url`, and waits until the page and its images have loaded.
+pub(super) fn load_page(browser: &mut Browser, url: &str) -> Result<()> {
+    let navigation = browser.call("Page.navigate", json!({"url": url}))?;
+    let error = &navigation["errorText"];
+    ensure!(error.is_null(), "{error}");
+    let is_loaded = format!("document.URL == '{url}' && document.readyState == 'complete'");
+    wait::until_true("the page to load", || {
+        browser.evaluate(&is_loaded).is_ok_and(|it| it == true)
+    })
 }
 
 /// h2load requests the gallery's images as so many browsers would, with Chromium's windows rounded up.
