@@ -10,7 +10,7 @@ use ebpf_common::decide::Tables;
 use ebpf_common::inbound::{self, InboundTables};
 use ebpf_common::table::{
     ANSWERS_COME, Family, MOMENT, MOST_COUNTERS, MOST_DESTINATIONS, MOST_HOSTS, MOST_INBOUND,
-    MOST_PORTS, MOST_RANGES, PortEntry, Transport, port_index,
+    MOST_PORTS, MOST_RANGES, MOST_UPLINKS, PortEntry, Transport, port_index,
 };
 
 #[map]
@@ -31,6 +31,10 @@ static RANGES4: LpmTrie<[u8; 4], u8> = LpmTrie::with_max_entries(MOST_RANGES, 0)
 static RANGES6: LpmTrie<[u8; 16], u8> = LpmTrie::with_max_entries(MOST_RANGES, 0);
 #[map]
 static INBOUND: LpmTrie<inbound::Key, u16> = LpmTrie::with_max_entries(MOST_INBOUND, 0);
+#[map]
+static UPLINKS: HashMap<u32, u16> = HashMap::with_max_entries(MOST_UPLINKS, BPF_F_NO_PREALLOC);
+#[map]
+static OPENINGS: Array<u64> = Array::with_max_entries(MOST_PORTS / inbound::PORTS_PER_WORD, 0);
 #[map]
 static CONFIG: Array<u32> = Array::with_max_entries(1, 0);
 #[map]
@@ -95,6 +99,16 @@ impl InboundTables for Maps {
             None => 0,
         }
     }
+
+    #[inline(always)]
+    fn uplink(&self, device: u32) -> u16 {
+        flags(&UPLINKS, &device)
+    }
+
+    #[inline(always)]
+    fn openings(&self, index: u32) -> u64 {
+        word(&OPENINGS, index)
+    }
 }
 
 /// Moments since the machine started.
@@ -132,20 +146,20 @@ pub(crate) fn count(index: u32) {
 }
 
 #[inline(always)]
-fn word(map: &Array<u32>, index: u32) -> u32 {
+fn word<V: Copy + Default>(map: &Array<V>, index: u32) -> V {
     match map.get(index) {
         Some(word) => *word,
-        None => 0,
+        None => V::default(),
     }
 }
 
 #[inline(always)]
-fn flags<K>(map: &HashMap<K, u8>, key: &K) -> u8 {
+fn flags<K, V: Copy + Default>(map: &HashMap<K, V>, key: &K) -> V {
     // SAFETY: the map is made with BPF_F_NO_PREALLOC, so that an element lives until no program can
     // see it any more.
     match unsafe { map.get(key) } {
         Some(flags) => *flags,
-        None => 0,
+        None => V::default(),
     }
 }
 

@@ -1,17 +1,23 @@
 //! Default deny for packets that open a TCP or SCTP connection, and for UDP datagrams that belong to
 //! no tracked flow. Any other packet may be a reply, so nftables judges it.
 //!
-//! One longest-prefix map holds all of it. The first byte of a key says what is looked up.
+//! One longest-prefix map holds the address ranges, and the first byte of a key says what is looked up. A lookup in it costs
+//! several times one in an array or a hash, so ports and devices have maps of their own, and a flood to an unlisted port avoids it.
 
 use crate::decide::{Action, Tables, decide_with, flags, is_to_loopback, port_has_sent};
 use crate::packet::Flow;
-use crate::table::{CLASS_OWN, FLAG_NODE, FLAG_PEER, FLAG_POD, Family, Reason, Transport};
+use crate::table::{
+    CLASS_OUTSIDE_CLUSTER, CLASS_OWN, FLAG_NODE, FLAG_PEER, FLAG_POD, Family, Reason, Transport,
+    port_index,
+};
 
-/// A key of the map: a header of [`HEADER_BITS`], then an address or a number.
+/// A key of the map: a header of [`HEADER_BITS`], then an address.
 pub type Key = [u8; 20];
 
 /// The length of a key's header.
 pub const HEADER_BITS: u32 = 32;
+/// An element of a BPF array takes at least eight bytes, so the map of open ports has this many in each.
+pub const PORTS_PER_WORD: u32 = 4;
 /// The value of an uplink in audit mode.
 pub const AUDIT: u16 = 1;
 /// The value of an uplink in enforce mode.
@@ -35,13 +41,19 @@ pub trait Conntrack {
 pub trait InboundTables: Tables {
     /// The value of the longest matching prefix; 0 if there is none.
     fn inbound(&self, key: Key) -> u16;
+    /// [`AUDIT`] or [`ENFORCE`] for an uplink, and 0 for any other device.
+    fn uplink(&self, device: u32) -> u16;
+    /// A word of the map of open ports: see [`opening_place`].
+    fn openings(&self, index: u32) -> u64;
 }
 
-/// Looks up [`AUDIT`] or [`ENFORCE`]. Other devices than uplinks have no entry.
+/// Where a port is in the map of open ports: the index of its word, and the shift of its 16 bits. They hold the number of the
+/// group of sources that the port is open to, and [`HAS_DENY_LIST`].
 #[inline(always)]
 #[must_use]
-pub fn device_key(index: u32) -> Key {
-    key([0; 4], &index.to_ne_bytes())
+pub const fn opening_place(transport: Transport, port: u16) -> (u32, u32) {
+    let index = port_index(transport, port);
+    (index / PORTS_PER_WORD, index % PORTS_PER_WORD * u16::BITS)
 }
 
 /// Looks up whether a destination is in a pod or Service range.
@@ -49,13 +61,6 @@ pub fn device_key(index: u32) -> Key {
 #[must_use]
 pub fn cluster_key(family: Family, address: &[u8; 16]) -> Key {
     key([1, family as u8, 0, 0], address)
-}
-
-/// Looks up the number of the group of sources that a port is open to, and [`HAS_DENY_LIST`].
-#[inline(always)]
-#[must_use]
-pub fn port_key(transport: Transport, port: u16) -> Key {
-    key([2, transport as u8, 0, 0], &port.to_be_bytes())
 }
 
 /// Looks up whether a source is in a group.
@@ -113,12 +118,13 @@ fn default_deny<T: InboundTables, C: Conntrack>(
     if source & (FLAG_NODE | FLAG_POD) != 0 {
         return Action::Pass;
     }
-    let port = tables.inbound(port_key(flow.transport, flow.destination_port));
+    let (index, shift) = opening_place(flow.transport, flow.destination_port);
+    let port = (tables.openings(index) >> shift) as u16;
     if port & HAS_DENY_LIST != 0
         && source & FLAG_PEER == 0
         && !is_to_loopback(flow)
         && tables.inbound(denied_key(flow.family, &flow.source)) != 0
-        && tables.inbound(device_key(device)) != 0
+        && tables.uplink(device) != 0
     {
         return drop(Reason::DenyList, 0);
     }
@@ -130,15 +136,18 @@ fn default_deny<T: InboundTables, C: Conntrack>(
     {
         return Action::Pass;
     }
-    let mode = tables.inbound(device_key(device));
+    let mode = tables.uplink(device);
     if mode == 0 {
         return Action::Pass;
     }
-    if tables.inbound(cluster_key(flow.family, &flow.destination)) != 0 {
+    let destination = tables.destination(flow.family, &flow.destination);
+    if destination & CLASS_OUTSIDE_CLUSTER == 0
+        && tables.inbound(cluster_key(flow.family, &flow.destination)) != 0
+    {
         return drop(Reason::ClusterRange, 0);
     }
     // The address may be one that this node has just got, or that of a macvlan guest.
-    if is_listed || tables.destination(flow.family, &flow.destination) & CLASS_OWN == 0 {
+    if is_listed || destination & CLASS_OWN == 0 {
         return Action::Pass;
     }
     let entry = tables.port(flow.transport, flow.destination_port);
@@ -152,9 +161,9 @@ fn default_deny<T: InboundTables, C: Conntrack>(
 }
 
 #[inline(always)]
-fn key<const N: usize>(header: [u8; 4], body: &[u8; N]) -> Key {
+fn key(header: [u8; 4], address: &[u8; 16]) -> Key {
     let mut key = [0; 20];
     key[..4].copy_from_slice(&header);
-    key[4..4 + N].copy_from_slice(body);
+    key[4..].copy_from_slice(address);
     key
 }

@@ -16,6 +16,10 @@ pub const RANGES4: &str = "RANGES4";
 pub const RANGES6: &str = "RANGES6";
 /// Map of default deny: see [`crate::inbound`].
 pub const INBOUND: &str = "INBOUND";
+/// Map of default deny's uplinks: a device's index to its mode.
+pub const UPLINKS: &str = "UPLINKS";
+/// Map of default deny's open ports: see [`crate::inbound::opening_place`].
+pub const OPENINGS: &str = "OPENINGS";
 /// Map of one word: [`HAS_RANGES4`], [`HAS_RANGES6`], [`HAS_ANSWERS`] and [`KNOWS_SOURCES`].
 pub const CONFIG: &str = "CONFIG";
 /// Map of when isolated UDP ports were last the source of a packet to nobody of ours: by port, in [`MOMENT`]s.
@@ -37,6 +41,8 @@ pub const MOST_HOSTS: u32 = 65_536;
 pub const MOST_RANGES: u32 = 16_384;
 /// Entries of default deny, most of them for the deny list. The map takes memory as it fills.
 pub const MOST_INBOUND: u32 = 65_536 + 262_144;
+/// Uplinks.
+pub const MOST_UPLINKS: u32 = 4096;
 /// Ports with counters of their own: numbers 1 to 255. What is dropped whatever its port counts
 /// under 0.
 pub const MOST_SLOTS: u32 = 256;
@@ -67,6 +73,8 @@ pub const CLASS_MASTER: u8 = 2;
 pub const CLASS_WORKER: u8 = 4;
 /// Class of a destination: any node of the cluster.
 pub const CLASS_NODE: u8 = 8;
+/// Class of a destination: it is known to be in no pod or Service range, which saves a lookup. No port has this class.
+pub const CLASS_OUTSIDE_CLUSTER: u8 = 16;
 
 /// Flag of a source: a node of the cluster or a router.
 pub const FLAG_PEER: u8 = 1;

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use config::guard::Protocol;
 use config::net::IpRange;
 use ebpf_common::table::{
-    FLAG_OWN, MOST_DESTINATIONS, MOST_HOSTS, MOST_INBOUND, MOST_RANGES, PortEntry, port_index,
+    FLAG_OWN, MOST_DESTINATIONS, MOST_HOSTS, MOST_INBOUND, MOST_RANGES, MOST_UPLINKS, PortEntry,
+    port_index,
 };
 
 use super::error::BpfError;
@@ -71,8 +72,8 @@ impl Image {
         image.ranges = united(&image.ranges);
         image.has_answers = tables.has_answers;
         image.inbound = tables.inbound.clone();
-        let entries =
-            image.inbound.uplinks.len() + image.inbound.rules.len() + image.inbound.denied.len();
+        room(image.inbound.uplinks.len(), "uplinks", MOST_UPLINKS)?;
+        let entries = image.inbound.rules.len() + image.inbound.denied.len();
         room(entries, "inbound rules", MOST_INBOUND)?;
         fits(&image.destinations, "destinations", MOST_DESTINATIONS)?;
         fits(&image.hosts, "sources", MOST_HOSTS)?;

@@ -1,12 +1,12 @@
-//! Default deny as entries of the programs' longest-prefix map.
+//! Default deny as entries of the programs' maps.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use config::guard::{PortRange, Protocol};
+use config::guard::Protocol;
 use config::net::IpRange;
 use ebpf_common::inbound::{
-    AUDIT, ENFORCE, HAS_DENY_LIST, HEADER_BITS, Key, cluster_key, denied_key, device_key, port_key,
+    AUDIT, ENFORCE, HAS_DENY_LIST, HEADER_BITS, Key, cluster_key, denied_key, opening_place,
     source_key,
 };
 use ebpf_common::table::Family;
@@ -19,11 +19,13 @@ use crate::policy::inbound::{Inbound, Link, segments, tcp};
 /// Values by prefix length and key.
 pub(super) type Entries = BTreeMap<(u32, Key), u16>;
 
-/// The content of the map. The default drops nothing.
+/// The content of the maps. The default drops nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DefaultDeny {
-    /// The devices on which `rules` apply. They are removed while `rules` change.
-    pub(super) uplinks: Entries,
+    /// The mode of each device on which `openings` and `rules` apply, by its index. They are removed while either changes.
+    pub(super) uplinks: BTreeMap<u32, u16>,
+    /// The words of the map of open ports that are not zero, by index.
+    pub(super) openings: BTreeMap<u32, u64>,
     pub(super) rules: Entries,
     /// The deny list. Each entry stands alone, so the uplinks stay while it changes.
     pub(super) denied: Entries,
@@ -36,8 +38,7 @@ impl DefaultDeny {
         let uplinks = devices.links.iter().filter(|(index, it)| {
             devices.addressed.contains(index) && inbound.link(&it.name) == Link::Uplink
         });
-        let uplinks =
-            uplinks.map(|(index, _)| ((HEADER_BITS + u32::BITS, device_key(*index)), mode));
+        let uplinks = uplinks.map(|(index, _)| (*index, mode));
         let cluster = policy.pods.iter().chain(&inbound.services);
         let mut rules: Entries = cluster.map(|it| (prefix(it, cluster_key), 1)).collect();
         let routers: Vec<IpRange> = policy.routers.values().flatten().copied().collect();
@@ -55,12 +56,11 @@ impl DefaultDeny {
                     (transport(protocol), ports, sources, flag)
                 })
         });
+        let mut openings = BTreeMap::new();
         for ((transport, ports, sources, flag), group) in segments.zip(1..HAS_DENY_LIST) {
-            for (port, bits) in blocks(ports) {
-                rules.insert(
-                    (HEADER_BITS + bits, port_key(transport, port)),
-                    group | flag,
-                );
+            for port in ports.first..=ports.last {
+                let (index, shift) = opening_place(transport, port);
+                *openings.entry(index).or_default() |= u64::from(group | flag) << shift;
             }
             for range in &sources {
                 rules.insert(
@@ -72,6 +72,7 @@ impl DefaultDeny {
         let denied = inbound.deny_list.ranges().iter();
         Self {
             uplinks: uplinks.collect(),
+            openings,
             rules,
             denied: denied.map(|it| (prefix(it, denied_key), 1)).collect(),
         }
@@ -80,7 +81,7 @@ impl DefaultDeny {
     /// A state that drops nothing that `self` or `next` accepts.
     pub(super) fn loosened(&self, next: &Self) -> Self {
         let mut between = self.clone();
-        let has_same_rules = self.rules == next.rules;
+        let has_same_rules = self.rules == next.rules && self.openings == next.openings;
         between
             .uplinks
             .retain(|key, mode| has_same_rules && next.uplinks.get(key) == Some(mode));
@@ -90,10 +91,10 @@ impl DefaultDeny {
         between
     }
 
-    /// What the kernel's map returns for a key.
+    /// What the kernel's longest-prefix map returns for a key.
     pub(super) fn look_up(&self, key: Key) -> u16 {
         let bit = |key: &Key, index: u32| key[index as usize / 8] & (0x80 >> (index % 8));
-        let entries = self.uplinks.iter().chain(&self.rules).chain(&self.denied);
+        let entries = self.rules.iter().chain(&self.denied);
         let matching = entries
             .filter(|((bits, prefix), _)| (0..*bits).all(|it| bit(prefix, it) == bit(&key, it)));
         matching.max().map_or(0, |(_, value)| *value)
@@ -106,17 +107,4 @@ fn prefix(range: &IpRange, key: impl Fn(Family, &[u8; 16]) -> Key) -> (u32, Key)
         IpAddr::V6(it) => key(Family::V6, &it.octets()),
     };
     (HEADER_BITS + u32::from(range.prefix()), key)
-}
-
-/// A port range as aligned blocks: the first port and the prefix length of each.
-fn blocks(ports: PortRange) -> impl Iterator<Item = (u16, u32)> {
-    let mut next = Some(ports.first);
-    std::iter::from_fn(move || {
-        let first = next.filter(|it| *it <= ports.last)?;
-        let size = first
-            .trailing_zeros()
-            .min((u32::from(ports.last - first) + 1).ilog2());
-        next = u16::try_from(u32::from(first) + (1 << size)).ok();
-        Some((first, u16::BITS - size))
-    })
 }

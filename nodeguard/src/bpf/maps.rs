@@ -10,7 +10,7 @@ use config::net::IpRange;
 use ebpf_common::inbound;
 use ebpf_common::table::{
     CONFIG, DESTINATIONS4, DESTINATIONS6, HAS_ANSWERS, HAS_RANGES4, HAS_RANGES6, HOSTS4, HOSTS6,
-    INBOUND, KNOWS_SOURCES, PORTS, RANGES4, RANGES6,
+    INBOUND, KNOWS_SOURCES, OPENINGS, PORTS, RANGES4, RANGES6, UPLINKS,
 };
 
 use super::error::BpfError;
@@ -26,6 +26,8 @@ pub(super) struct Maps {
     ranges4: LpmTrie<MapData, [u8; 4], u8>,
     ranges6: LpmTrie<MapData, [u8; 16], u8>,
     inbound: Prefixes,
+    uplinks: HashMap<MapData, u32, u16>,
+    openings: Array<MapData, u64>,
     /// Whether what leaves by the devices is watched.
     knows_sources: bool,
     /// Follows every single write, so that it is true after a failure as well.
@@ -43,6 +45,8 @@ impl Maps {
             ranges4: taken(bpf, RANGES4)?,
             ranges6: taken(bpf, RANGES6)?,
             inbound: Prefixes(taken(bpf, INBOUND)?),
+            uplinks: taken(bpf, UPLINKS)?,
+            openings: taken(bpf, OPENINGS)?,
             knows_sources: false,
             image: Image::default(),
         })
@@ -62,9 +66,10 @@ impl Maps {
     /// whom it concerns, and last who may no longer.
     pub(super) fn write(&mut self, next: &Image) -> Result<Changes, BpfError> {
         let mut changes = Changes::default();
+        let staying = self.image.inbound.loosened(&next.inbound).uplinks;
+        self.set_uplinks(&staying)?;
+        self.set_openings(&next.inbound.openings)?;
         let current = &mut self.image.inbound;
-        let staying = current.loosened(&next.inbound).uplinks;
-        self.inbound.write(&mut current.uplinks, &staying)?;
         self.inbound
             .write(&mut current.rules, &next.inbound.rules)?;
         self.inbound
@@ -91,15 +96,13 @@ impl Maps {
         changes.ranges += self.set_ranges(&next.ranges)?;
         self.configure(&next.ranges, next.has_answers)?;
         self.image.has_answers = next.has_answers;
-        self.inbound
-            .write(&mut self.image.inbound.uplinks, &next.inbound.uplinks)?;
+        self.set_uplinks(&next.inbound.uplinks)?;
         Ok(changes)
     }
 
     /// Removes all ports and uplinks: every packet passes, and nftables judges alone.
     pub(super) fn surrender(&mut self) -> Result<(), BpfError> {
-        self.inbound
-            .write(&mut self.image.inbound.uplinks, &Entries::new())?;
+        self.set_uplinks(&BTreeMap::new())?;
         self.set_ports(&BTreeMap::new()).map(drop)
     }
 
@@ -118,6 +121,37 @@ impl Maps {
             self.image.ports.insert(index, entry);
         }
         Ok(changed)
+    }
+
+    fn set_uplinks(&mut self, next: &BTreeMap<u32, u16>) -> Result<(), BpfError> {
+        let current = &mut self.image.inbound.uplinks;
+        let (gone, written) = difference(current, next);
+        for device in gone {
+            unless_absent(UPLINKS, self.uplinks.remove(&device))?;
+            current.remove(&device);
+        }
+        for (device, mode) in written {
+            let result = self.uplinks.insert(device, mode, 0);
+            result.map_err(|source| write_error(UPLINKS, source))?;
+            current.insert(device, mode);
+        }
+        Ok(())
+    }
+
+    fn set_openings(&mut self, next: &BTreeMap<u32, u64>) -> Result<(), BpfError> {
+        let current = &mut self.image.inbound.openings;
+        let (gone, written) = difference(current, next);
+        for index in gone {
+            let result = self.openings.set(index, 0, 0);
+            result.map_err(|source| write_error(OPENINGS, source))?;
+            current.remove(&index);
+        }
+        for (index, word) in written {
+            let result = self.openings.set(index, word, 0);
+            result.map_err(|source| write_error(OPENINGS, source))?;
+            current.insert(index, word);
+        }
+        Ok(())
     }
 
     fn set_ranges(&mut self, next: &BTreeMap<IpRange, u8>) -> Result<usize, BpfError> {
@@ -178,7 +212,7 @@ impl Maps {
     }
 }
 
-/// The map of default deny.
+/// The longest-prefix map of default deny.
 struct Prefixes(LpmTrie<MapData, inbound::Key, u16>);
 
 impl Prefixes {

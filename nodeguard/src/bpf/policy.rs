@@ -23,6 +23,12 @@ impl Tables {
             for address in policy.node_addresses() {
                 *tables.hosts.entry(address).or_default() |= Flags::NODE;
             }
+            for (address, classes) in &mut tables.destinations {
+                let mut cluster = policy.pods.iter().chain(&inbound.services);
+                if !cluster.any(|range| range.contains(*address)) {
+                    *classes |= Classes::OUTSIDE_CLUSTER;
+                }
+            }
         }
         tables
     }

@@ -10,8 +10,9 @@ use ebpf_common::decide;
 use ebpf_common::event::address;
 use ebpf_common::inbound::{InboundTables, Key};
 use ebpf_common::table::{
-    CLASS_MASTER, CLASS_NODE, CLASS_OWN, CLASS_WORKER, FLAG_NODE, FLAG_OWN, FLAG_PEER, FLAG_POD,
-    Family, HAS_ANSWERS, HAS_RANGES4, HAS_RANGES6, KNOWS_SOURCES, PortEntry, Transport,
+    CLASS_MASTER, CLASS_NODE, CLASS_OUTSIDE_CLUSTER, CLASS_OWN, CLASS_WORKER, FLAG_NODE, FLAG_OWN,
+    FLAG_PEER, FLAG_POD, Family, HAS_ANSWERS, HAS_RANGES4, HAS_RANGES6, KNOWS_SOURCES, PortEntry,
+    Transport,
 };
 
 use super::DefaultDeny;
@@ -58,6 +59,8 @@ impl Classes {
     pub const WORKER: Self = Self(CLASS_WORKER);
     /// Any node of the cluster.
     pub const NODE: Self = Self(CLASS_NODE);
+    /// It is in no pod or Service range. Set only with default deny.
+    pub const OUTSIDE_CLUSTER: Self = Self(CLASS_OUTSIDE_CLUSTER);
 
     /// As it stands in the maps.
     #[must_use]
@@ -158,6 +161,14 @@ impl decide::Tables for Tables {
 impl InboundTables for Tables {
     fn inbound(&self, key: Key) -> u16 {
         self.inbound.look_up(key)
+    }
+
+    fn uplink(&self, device: u32) -> u16 {
+        self.inbound.uplinks.get(&device).copied().unwrap_or(0)
+    }
+
+    fn openings(&self, index: u32) -> u64 {
+        self.inbound.openings.get(&index).copied().unwrap_or(0)
     }
 }
 
