@@ -4,6 +4,7 @@
 
 mod client;
 mod effects;
+mod machine;
 mod state;
 mod user;
 mod world;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 pub use self::client::{Client, Reply, SERVICE};
+pub use self::machine::Machine;
 pub use self::state::{Cluster, Host, Node, State, Verb};
 pub use self::user::VERIFIER;
 pub use self::world::{Action, Hook, Moment, Step, World};

@@ -2,104 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 
-use harness::broker::{Broker, PASSWORD, Verb, until};
-use harness::folder::{self, Folder};
+use harness::broker::{Broker, Machine, Verb, until};
 use harness::process::Process;
-use harness::program;
-use harness::tool::{Output, Tool};
 use serde_json::{Value, json};
-
-/// A user's machine.
-struct Machine(Folder);
-
-impl Machine {
-    fn new(broker: &Broker) -> Self {
-        let home = Folder::new("home").unwrap();
-        folder::write(&home.path().join("ca.pem"), broker.ca.pem()).unwrap();
-        Self(home)
-    }
-
-    fn logged_in(broker: &Broker) -> Self {
-        let machine = Self::new(broker);
-        machine.ok(&format!(
-            "echo {PASSWORD} | gatehouse login {} --ca ca.pem --account acme --password-stdin",
-            broker.address()
-        ));
-        machine
-    }
-
-    /// The arguments of `env` for a script.
-    fn line(&self, script: &str) -> [String; 6] {
-        let binary = program::binary("gatehouse").unwrap();
-        let (home, path) = (self.0.path().display(), binary.parent().unwrap().display());
-        [
-            "-i",
-            &format!("HOME={home}"),
-            &format!("PATH={home}:{path}:/usr/bin"),
-            "sh",
-            "-ec",
-            &format!("cd; {script}"),
-        ]
-        .map(str::to_owned)
-    }
-
-    fn run(&self, script: &str) -> Output {
-        Tool::new("env")
-            .args(self.line(script))
-            .input("")
-            .run()
-            .unwrap()
-    }
-
-    #[track_caller]
-    fn ok(&self, script: &str) -> String {
-        let output = self.run(script);
-        assert!(output.status.success(), "{script}: {output:?}");
-        output.stdout
-    }
-
-    #[track_caller]
-    fn fails(&self, script: &str, message: &str) {
-        let output = self.run(script);
-        assert!(
-            !output.status.success()
-                && format!("{}{}", output.stdout, output.stderr).contains(message),
-            "{script}: {output:?}"
-        );
-    }
-
-    #[track_caller]
-    fn json(&self, script: &str) -> Value {
-        serde_json::from_str(&self.ok(&format!("{script} --json"))).unwrap()
-    }
-
-    /// Starts a script, and waits until it prints a text.
-    fn start(&self, script: &str, text: &str) -> Process {
-        let mut command = Command::new("env");
-        command.args(self.line(script));
-        let _ = fs::remove_file(self.0.path().join("gatehouse.log"));
-        let mut process = Process::start("gatehouse", command, None, self.0.path()).unwrap();
-        until(text, || {
-            let has_ended = process.ended().is_some();
-            assert!(
-                process.log().contains(text) || !has_ended,
-                "{}",
-                process.log()
-            );
-            process.log().contains(text).then_some(())
-        });
-        process
-    }
-
-    fn kubeconfig(&self) -> Value {
-        config::document::parse(&self.ok("cat .kube/config"))
-            .root
-            .unwrap()
-            .to_json()
-    }
-}
 
 #[test]
 fn an_interrupted_create_is_rerun_and_ends_with_a_context_beside_the_others() {
@@ -152,7 +58,7 @@ fn an_interrupted_create_is_rerun_and_ends_with_a_context_beside_the_others() {
             .contains("secret-token")
     );
     for file in ["logins.json", "tokens.json"] {
-        let mode = fs::metadata(machine.0.path().join(".config/gatehouse").join(file))
+        let mode = fs::metadata(machine.home().join(".config/gatehouse").join(file))
             .unwrap()
             .permissions()
             .mode();
