@@ -13,7 +13,8 @@ linking::capabilities!(
     Unbind,
     Replication,
     IngressGuard,
-    SecretsSerial
+    SecretsSerial,
+    LoginOptions
 );
 
 fn main() -> ExitCode {

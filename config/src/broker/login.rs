@@ -10,7 +10,7 @@ use crate::net::kinds::duration;
 use crate::net::url::check_authority;
 use crate::net::{HOUR, MINUTE};
 use crate::reader::declare_mapping;
-use crate::reader::kinds::{Boolean, FilePath, List, Text, list, text};
+use crate::reader::kinds::{Boolean, FilePath, List, Scalar, Text, list, named, text};
 
 declare_mapping! {
     /// The `oidc` section.
@@ -28,11 +28,41 @@ declare_mapping! {
         pub scopes: Option<Vec<String>> = optional(list(name()).of_length(0..=32)),
         /// Send `prompt=consent` with the scope `offline_access`, as the standard requires. Switch it off for a provider that needs no consent, or lets no user give it.
         pub prompt_consent: bool = defaulted(Boolean, json!(true)),
+        /// Further query parameters for the provider's login page, such as Google's `access_type: offline`.
+        pub authorization_parameters: Vec<(String, String)> = defaulted(named("^[A-Za-z0-9_.-]+$", check_parameter, Scalar), json!({})),
+        /// Use the refresh token of a person's newest login for all of that person's sessions. Dex needs this, because each login revokes the previous token.
+        pub share_refresh_token: bool = defaulted(Boolean, json!(false)),
         /// The claim with a user's groups.
         pub groups_claim: String = defaulted(name(), json!("groups")),
         /// How long a user's groups are trusted before the provider is asked again.
         pub recheck_after: Duration = defaulted(duration().usually(MINUTE, HOUR), json!("5m")),
     }
+}
+
+/// The parameters of an authorization request that the broker sets, or whose default it depends on.
+const RESERVED_PARAMETERS: [&str; 9] = [
+    "client_id",
+    "code_challenge",
+    "code_challenge_method",
+    "nonce",
+    "redirect_uri",
+    "response_mode",
+    "response_type",
+    "scope",
+    "state",
+];
+
+fn check_parameter(name: &str) -> Result<(), InvalidValue> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+    if name.is_empty() || !name.bytes().all(is_plain) {
+        let reason = format!("{} is not the name of a parameter", quoted(name));
+        return Err(InvalidValue::new(reason).help("use letters, digits, `_`, `.` and `-`"));
+    }
+    if RESERVED_PARAMETERS.contains(&name) {
+        let reason = format!("{} is reserved for the broker", quoted(name));
+        return Err(InvalidValue::new(reason).help("remove it; scopes belong in `scopes`"));
+    }
+    Ok(())
 }
 
 /// Groups at the provider.

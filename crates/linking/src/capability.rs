@@ -42,6 +42,8 @@ pub enum Capability {
     SecretsSerial,
     /// The node guard has the setting `inbound.deny`.
     DenyList,
+    /// The broker has the settings `oidc.authorization_parameters` and `oidc.share_refresh_token`.
+    LoginOptions,
 }
 
 impl Capability {
@@ -66,6 +68,7 @@ impl Capability {
             Self::TcpPorts => "tcp-ports",
             Self::SecretsSerial => "secrets-serial",
             Self::DenyList => "deny-list",
+            Self::LoginOptions => "login-options",
         }
     }
 }

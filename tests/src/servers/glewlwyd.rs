@@ -173,6 +173,19 @@ impl Glewlwyd {
             .map(drop)
     }
 
+    /// Revokes every refresh token, as an administrator does after a theft, and as Dex does with a person's at each login.
+    ///
+    /// # Errors
+    /// If its database cannot be changed.
+    pub fn revoke_refresh_tokens(&self) -> Result<()> {
+        Tool::new("sqlite3")
+            .args(["-cmd", ".timeout 10000", "db"])
+            .args(["UPDATE gpo_refresh_token SET gpor_enabled = 0"])
+            .folder(self.directory.path())
+            .succeed()
+            .map(drop)
+    }
+
     /// Visits an authorization URL as a logged-in user, and returns the query that the provider redirects with.
     ///
     /// # Errors

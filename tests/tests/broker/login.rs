@@ -129,10 +129,75 @@ fn a_person_has_the_role_of_the_current_groups_and_loses_it_with_them() {
         (session(&ann).0 == 401 && session(&vic).0 == 401).then_some(())
     });
     let login = json!({"code": broker.code_for(&provider, "ann"), "code_verifier": VERIFIER});
-    broker
-        .visitor()
-        .call("POST", "login/code", &login)
-        .expect(403);
+    let refusal = broker.visitor().call("POST", "login/code", &login);
+    let refusal = refusal.expect(403)["description"].to_string();
+    for expected in ["the claim `groups` has", "alumni", "email"] {
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+}
+
+#[test]
+fn a_person_can_log_out_while_the_provider_is_down() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1s");
+    let ann = broker.log_in_at(&provider, "ann");
+    drop(provider);
+    until("a recheck", || (session(&ann).0 == 503).then_some(()));
+    ann.call("DELETE", "session", &Value::Null).expect(204);
+    assert_eq!(session(&ann).0, 401);
+    ann.call("DELETE", "session", &Value::Null).expect(401);
+}
+
+#[test]
+fn a_new_login_does_not_revive_a_session_that_the_provider_has_revoked() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1s");
+    let stolen = broker.log_in_at(&provider, "ann");
+    provider.revoke_refresh_tokens().unwrap();
+    let own = broker.log_in_at(&provider, "ann");
+    until("its end", || (session(&stolen).0 == 401).then_some(()));
+    assert_eq!(session(&own).0, 200);
+}
+
+#[test]
+fn with_a_shared_refresh_token_all_sessions_outlast_a_login_that_revokes_it() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1h");
+    broker.configure(json!({"oidc": {"share_refresh_token": true}}));
+    broker.restart();
+    let [first, second, newest] = [(); 3].map(|()| {
+        provider.revoke_refresh_tokens().unwrap();
+        broker.log_in_at(&provider, "ann")
+    });
+    let vic = broker.log_in_at(&provider, "vic");
+    newest.call("DELETE", "session", &Value::Null).expect(204);
+    broker.configure(json!({"oidc": {"recheck_after": "1s"}}));
+    broker.restart();
+
+    // The provider's refresh tokens work once, and both sessions ask at the same time.
+    for (group, role) in [("acme-staff", "viewer"), ("acme-admins", "admin")] {
+        provider.set_user("ann", &["everyone", group]).unwrap();
+        std::thread::scope(|scope| {
+            for client in [&first, &second] {
+                let mut tab = broker.visitor();
+                tab.headers.clone_from(&client.headers);
+                scope.spawn(move || {
+                    until("the new role", || {
+                        let (status, accounts) = session(&tab);
+                        assert_eq!(status, 200);
+                        (accounts[0]["role"] == role).then_some(())
+                    });
+                });
+            }
+        });
+    }
+    assert_eq!(session(&newest).0, 401);
+
+    provider.remove_user("ann").unwrap();
+    until("both sessions end", || {
+        (session(&first).0 == 401 && session(&second).0 == 401).then_some(())
+    });
+    assert_eq!(session(&vic).1[0]["role"], "viewer");
 }
 
 #[test]
@@ -186,4 +251,30 @@ fn offline_access_is_asked_for_with_consent() {
             .to_string();
         assert_eq!(url.contains("prompt=consent"), expected, "{url}");
     }
+}
+
+#[test]
+fn the_login_page_gets_further_parameters_but_none_that_the_broker_sets() {
+    let broker = Broker::start(json!({}));
+    let _provider = broker.with_provider(&broker.address().to_string(), "1h");
+    let parameters =
+        json!({"access_type": "offline", "prompt": "consent login", "hd": "a&state=b"});
+    let oidc = json!({"scopes": ["offline_access"], "authorization_parameters": parameters});
+    broker.configure(json!({"oidc": oidc}));
+    broker.restart();
+    let request = json!({"code_challenge": "x".repeat(43), "state": "x"});
+    let started = broker.visitor().call("POST", "login/oidc", &request);
+    let url = started.expect(200)["url"].to_string();
+    for expected in [
+        "&access_type=offline",
+        "&prompt=consent+login",
+        "&hd=a%26state%3Db",
+    ] {
+        assert!(url.contains(expected), "{url}");
+    }
+    assert_eq!(url.matches("prompt=").count(), 1, "{url}");
+
+    broker.stop();
+    broker.configure(json!({"oidc": {"authorization_parameters": {"redirect_uri": "x"}}}));
+    broker.refuses_to_start("is reserved for the broker");
 }

@@ -115,6 +115,23 @@ fn every_page_and_state_works_by_keyboard_and_passes_axe() {
     tab.has_no_errors();
 }
 
+#[test]
+fn a_person_can_log_out_while_the_provider_is_down() {
+    let (broker, provider, mut tab) = start();
+    tab.log_in_as("ann");
+    tab.shows("h2", "No clusters yet");
+    drop(provider);
+    tab.shows("#error", "login provider is unavailable");
+    let token = tab.run("localStorage.session");
+    tab.open(&format!("https://{HOST}/"));
+    tab.shows("h1", "could not be loaded");
+    tab.press("Log out");
+    tab.shows("h1", "Log in");
+    let mut holder = broker.visitor();
+    holder.headers += &format!("Authorization: Bearer {}\r\n", token.as_str().unwrap());
+    holder.call("GET", "session", &json!(null)).expect(401);
+}
+
 fn changes(broker: &Broker, tab: &mut Tab) {
     tab.press("Edit");
     tab.fill("workers", "3");

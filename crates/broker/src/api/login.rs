@@ -5,7 +5,9 @@
 
 pub(super) mod attempts;
 pub(super) mod oidc;
+mod recheck;
 mod sessions;
+mod shared_grant;
 mod token;
 
 use std::sync::Arc;
@@ -39,13 +41,26 @@ pub(super) struct User {
     key: String,
 }
 
+/// How current a person's groups must be for a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum GroupCheck {
+    /// They are at most `oidc.recheck_after` old.
+    Current,
+    /// The provider is not asked, so a logout works while it is down.
+    Stored,
+}
+
 /// Why there is no [`User`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LoginError {
     #[error("the session is missing or has ended: log in")]
     NoSession,
-    #[error("{0} is in no group that has access: ask the operator")]
-    NoAccount(String),
+    #[error("{name} is in no group that has access ({claims}): ask the operator")]
+    NoAccount {
+        name: String,
+        /// What the provider sent.
+        claims: String,
+    },
     #[error(transparent)]
     Provider(#[from] oidc::Error),
     #[error(transparent)]

@@ -30,7 +30,7 @@ use self::error::Error;
 use super::audit_log::{Entry, Failures, is_credential};
 use super::audited::unavailable;
 use super::login::attempts::Attempts;
-use super::login::{LoginError, Logins};
+use super::login::{GroupCheck, LoginError, Logins};
 use super::{MAX_BODY_BYTES, REQUEST_TIMEOUT};
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
@@ -66,11 +66,13 @@ pub(super) fn routes(
             .collect(),
     });
     let layer = || Arc::clone(&api);
+    let authenticate = |check| from_fn_with_state((layer(), check), authenticated);
     let document = document();
     Router::from(of_accounts())
         .route_layer(from_fn_with_state(layer(), audited))
         .merge(of_users())
-        .route_layer(from_fn_with_state(layer(), authenticated))
+        .route_layer(authenticate(GroupCheck::Current))
+        .merge(Router::from(logout()).route_layer(authenticate(GroupCheck::Stored)))
         .merge(public())
         .route("/v1/openapi.json", get(async || Json(document)))
         .route(
@@ -112,6 +114,7 @@ pub fn document() -> serde_json::Value {
     let all = OpenApiRouter::with_openapi(document)
         .merge(public())
         .merge(of_users())
+        .merge(logout())
         .merge(of_accounts());
     serde_json::to_value(all.into_openapi()).expect("the document is JSON")
 }
@@ -126,8 +129,12 @@ fn public() -> OpenApiRouter<Arc<Api>> {
 
 fn of_users() -> OpenApiRouter<Arc<Api>> {
     OpenApiRouter::new()
-        .routes(routes!(sessions::get_session, sessions::log_out))
+        .routes(routes!(sessions::get_session))
         .routes(routes!(clusters::list_plans))
+}
+
+fn logout() -> OpenApiRouter<Arc<Api>> {
+    OpenApiRouter::new().routes(routes!(sessions::log_out))
 }
 
 fn of_accounts() -> OpenApiRouter<Arc<Api>> {
@@ -168,7 +175,7 @@ async fn every_request(State(api): State<Arc<Api>>, mut request: Request, next: 
 }
 
 async fn authenticated(
-    State(api): State<Arc<Api>>,
+    State((api, check)): State<(Arc<Api>, GroupCheck)>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Error> {
@@ -181,7 +188,7 @@ async fn authenticated(
         .ok_or(LoginError::NoSession)?
         .1
         .to_owned();
-    let user = api.logins.resume(&api.broker, &token).await?;
+    let user = api.logins.resume(&api.broker, &token, check).await?;
     if let Some(place) = request.extensions().get::<Arc<Place>>() {
         place.is_known();
     }

@@ -59,6 +59,11 @@ pub(crate) mod keys {
         format!("session/{user}/{digest}")
     }
 
+    /// On a lease, like a session.
+    pub(crate) fn shared_grant(user: &str) -> String {
+        format!("shared-grant/{user}")
+    }
+
     pub(crate) fn claim(record: &str) -> String {
         format!("{CLAIMS}{record}")
     }

@@ -126,6 +126,14 @@ impl Wanted {
             "the node guard in {} is too old for `deny`: create a new bundle, or remove the setting",
             path.display()
         );
+        let mut oidc = spec.broker.value.oidc.iter();
+        let has_login_options =
+            oidc.any(|it| it.share_refresh_token || !it.authorization_parameters.is_empty());
+        ensure!(
+            !has_login_options || !bundle.binary_lacks("provisioner", Capability::LoginOptions),
+            "the broker in {} is too old for `authorization_parameters` and `share_refresh_token` in `broker.oidc`: create a new bundle, or remove these settings",
+            path.display()
+        );
         let router = &spec.router.value;
         for (is_set, capability, field) in [
             (router.https.http3, Capability::Http3, "https.http3"),

@@ -21,6 +21,12 @@ function showError(error) {
   find("#error").hidden = error === null;
 }
 
+async function logOut() {
+  await call("DELETE", "/session").catch(() => null);
+  setToken(null);
+  show();
+}
+
 /**
  * @param {import("./types").Session} session
  * @param {string} current
@@ -29,11 +35,6 @@ function showUser(session, current) {
   const accounts = select("account", session.accounts.map((it) => [it.name, it.name]), current);
   accounts.setAttribute("aria-label", "Account");
   accounts.addEventListener("change", () => (location.hash = pathOf(accounts.value)));
-  const logOut = async () => {
-    await call("DELETE", "/session").catch(() => null);
-    setToken(null);
-    show();
-  };
   find("#user").replaceChildren(session.accounts.length > 1 ? accounts : "", h("span", { class: "muted" }, session.user), button("Log out", logOut));
 }
 
@@ -61,6 +62,8 @@ async function choosePage(notice) {
  * @returns {Page}
  */
 function errorPage(error) {
+  // The session itself may have failed to load, as it does while the login provider is down.
+  if (isLoggedIn() && !find("#user").hasChildNodes()) find("#user").append(button("Log out", logOut));
   const isMissing = error instanceof URIError || (error instanceof ApiError && error.status === 404);
   const title = isMissing ? "Not found" : "The page could not be loaded";
   const next = isMissing ? h("a", { class: "button", href: "#/" }, "Show your clusters") : button("Try again", () => show());

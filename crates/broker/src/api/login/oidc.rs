@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 
 use self::id_token::Claims;
+use super::token::Token;
 use crate::api::accounts::read_secret;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +43,15 @@ const FAILURE_KEPT: Duration = Duration::from_secs(2);
 /// Codes that are being redeemed at once.
 const MAX_EXCHANGES: usize = 16;
 const USUAL_SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
+/// The OAuth errors that are about the broker's client, or about the provider itself.
+const NOT_ABOUT_THE_PERSON: [&str; 6] = [
+    "invalid_client",
+    "unauthorized_client",
+    "unsupported_grant_type",
+    "server_error",
+    "temporarily_unavailable",
+    "slow_down",
+];
 
 type Tokens = StandardTokenResponse<WithIdToken, BasicTokenType>;
 type Client = oauth2::Client<
@@ -71,6 +81,8 @@ pub(in crate::api) struct Identity {
     pub(super) issuer: String,
     pub(super) name: String,
     pub(super) groups: Vec<String>,
+    /// Describes the provider's claims, for the message that refuses the login.
+    pub(super) claims: String,
     pub(super) grant: Grant,
     /// How long the grant works, if it cannot be renewed.
     pub(super) lifetime: Option<Duration>,
@@ -82,6 +94,16 @@ pub(super) struct Grant {
     pub(super) subject: String,
     access_token: String,
     refresh_token: Option<RefreshToken>,
+}
+
+impl Grant {
+    pub(super) fn encrypt(&self, key: &Token) -> String {
+        key.encrypt(serde_json::to_vec(self).expect("it has only text"))
+    }
+
+    pub(super) fn decrypt(encrypted: &str, key: &Token) -> Option<Self> {
+        serde_json::from_slice(&key.decrypt(encrypted)?).ok()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -157,8 +179,10 @@ impl Provider {
             .unwrap_or_else(|| usual.cloned().collect());
         scopes.retain(|it| it != "openid");
         let client = self.client(&discovery).set_redirect_uri(redirect);
-        let asks_consent =
-            self.config.prompt_consent && scopes.iter().any(|it| it == "offline_access");
+        let parameters = &self.config.authorization_parameters;
+        let asks_consent = self.config.prompt_consent
+            && scopes.iter().any(|it| it == "offline_access")
+            && !parameters.iter().any(|(name, _)| name == "prompt");
         let mut request = client
             .authorize_url(|| CsrfToken::new(state.to_owned()))
             .add_scope(Scope::new("openid".to_owned()))
@@ -168,6 +192,9 @@ impl Provider {
             .add_extra_param("nonce", challenge);
         if asks_consent {
             request = request.add_extra_param("prompt", "consent");
+        }
+        for (name, value) in parameters {
+            request = request.add_extra_param(name, value);
         }
         Ok(request.url().0.into())
     }
@@ -219,7 +246,8 @@ impl Provider {
         Ok(Identity {
             issuer: self.config.issuer.clone(),
             name: claims.name(),
-            groups: claims.list(&self.config.groups_claim),
+            groups: claims.groups(&self.config.groups_claim),
+            claims: claims.describe(&self.config.groups_claim),
             grant,
             lifetime,
         })
@@ -246,7 +274,7 @@ impl Provider {
         Ok(self
             .complete(&discovery, claims, grant)
             .await?
-            .list(&self.config.groups_claim))
+            .groups(&self.config.groups_claim))
     }
 
     /// Some providers have the groups only at their userinfo endpoint, or send no ID token with a refresh.
@@ -391,12 +419,12 @@ impl Transport {
         error: &oauth2::RequestTokenError<std::io::Error, BasicErrorResponse>,
     ) -> Error {
         let (status, has_body) = self.response.get().copied().unwrap_or_default();
-        let code = match error {
-            oauth2::RequestTokenError::ServerResponse(it) => Some(it.error().as_ref()),
+        let response = match error {
+            oauth2::RequestTokenError::ServerResponse(it) => Some(it),
             _ => None,
         };
-        if is_verdict(status, code, has_body) {
-            return rejected(code.unwrap_or("invalid_grant"));
+        if is_verdict(status, response.map(|it| it.error().as_ref()), has_body) {
+            return rejected(&response.map_or("invalid_grant".to_owned(), ToString::to_string));
         }
         unavailable(&anyhow::anyhow!(
             "the token endpoint (status {status}): {}",
@@ -409,7 +437,9 @@ impl Transport {
 fn is_verdict(status: u16, code: Option<&str>, has_body: bool) -> bool {
     match code {
         // RFC 6749 has the first; Glewlwyd has the second.
-        Some(code) => ["invalid_grant", "invalid_code"].contains(&code),
+        Some("invalid_grant" | "invalid_code") => true,
+        // Providers have codes of their own for a person who must log in again, such as Dex's `invalid_request`.
+        Some(code) => status == 400 && !NOT_ABOUT_THE_PERSON.contains(&code),
         // Glewlwyd's response to a revoked refresh token, and also to a wrong client secret.
         None => status == 400 && !has_body,
     }
@@ -448,6 +478,12 @@ mod tests {
         for (status, code, has_body, expected) in [
             (400, Some("invalid_grant"), true, true),
             (400, None, false, true),
+            (400, Some("invalid_request"), true, true),
+            (400, Some("interaction_required"), true, true),
+            (400, Some("not_allowed"), true, true),
+            (500, Some("invalid_request"), true, false),
+            (400, Some("invalid_client"), true, false),
+            (400, Some("temporarily_unavailable"), true, false),
             (401, Some("invalid_client"), true, false),
             (400, Some("unauthorized_client"), true, false),
             (403, None, true, false),

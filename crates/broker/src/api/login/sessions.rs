@@ -8,20 +8,19 @@ use store::{LeaseId, Range};
 use tenant_api::Role;
 
 use super::oidc::{self, Identity};
+use super::recheck::{self, POLL};
+use super::shared_grant::{SessionKey, SharedGrant};
 use super::token::Token;
-use super::{LoginError, Logins, User};
+use super::{GroupCheck, LoginError, Logins, User};
 use crate::model::clock::{self, Millis};
 use crate::shared::Broker;
 use crate::storage::database::{DatabaseError, decode, keys};
 
 const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// Of one user. A further login ends the oldest.
-const MAX_SESSIONS: usize = 200;
-/// Outlasts the requests of one recheck.
-const RECHECK_TIMEOUT: Millis = 40_000;
+pub(super) const MAX_SESSIONS: usize = 200;
 /// How far another broker's clock may be ahead.
 const CLOCK_TOLERANCE: Millis = 5_000;
-const POLL: Duration = Duration::from_millis(100);
 
 #[derive(Serialize, Deserialize)]
 struct Session {
@@ -42,12 +41,33 @@ enum Proof {
 struct Person {
     issuer: String,
     groups: Vec<String>,
-    /// An [`oidc::Grant`], encrypted with the session's token.
-    grant: String,
+    grant: StoredGrant,
     /// When the provider last confirmed the groups.
     checked: Millis,
     /// Since when a request is asking it again. Providers revoke a refresh token that is used twice.
     rechecking: Option<Millis>,
+}
+
+/// Where a session has its [`oidc::Grant`].
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredGrant {
+    /// Encrypted with the session's token.
+    Own(String),
+    /// In the person's [`SharedGrant`].
+    Shared(SessionKey),
+}
+
+impl Session {
+    fn recipient(&self) -> Option<String> {
+        let Proof::Oidc(person) = &self.proof else {
+            return None;
+        };
+        match &person.grant {
+            StoredGrant::Own(_) => None,
+            StoredGrant::Shared(key) => Some(key.recipient.clone()),
+        }
+    }
 }
 
 impl Logins {
@@ -63,7 +83,12 @@ impl Logins {
             .ok_or(LoginError::NoSession)?;
         let token = Token::generate(&format!("account {name}"));
         let proof = Proof::Password(token.fingerprint(password.as_ref()));
-        self.start(broker, &token, name, proof, LIFETIME).await
+        let session = Session {
+            name: name.to_owned(),
+            expires: clock::after(clock::now(), LIFETIME),
+            proof,
+        };
+        self.start(broker, &token, &session, None).await
     }
 
     /// The same for a person whom the provider has identified.
@@ -78,55 +103,58 @@ impl Logins {
         ));
         let person = self.person(identity, &token);
         if person.groups.is_empty() {
-            return Err(LoginError::NoAccount(identity.name.clone()));
+            tracing::info!(
+                user = identity.name,
+                claims = identity.claims,
+                "refusing a login: the person is in no group that has access"
+            );
+            return Err(LoginError::NoAccount {
+                name: identity.name.clone(),
+                claims: identity.claims.clone(),
+            });
         }
+        let is_shared = matches!(person.grant, StoredGrant::Shared(_));
         let lifetime = identity.lifetime.map_or(LIFETIME, |it| it.min(LIFETIME));
-        self.start(
-            broker,
-            &token,
-            &identity.name,
-            Proof::Oidc(person),
-            lifetime,
-        )
-        .await
+        let session = Session {
+            name: identity.name.clone(),
+            expires: clock::after(clock::now(), lifetime),
+            proof: Proof::Oidc(person),
+        };
+        let shared = is_shared.then_some(&identity.grant);
+        self.start(broker, &token, &session, shared).await
     }
 
+    /// Stores a session. With `shared`, the person's other sessions get that grant too.
     async fn start(
         &self,
         broker: &Broker,
         token: &Token,
-        name: &str,
-        proof: Proof,
-        lifetime: Duration,
+        session: &Session,
+        shared: Option<&oidc::Grant>,
     ) -> Result<(String, User), LoginError> {
-        let session = Session {
-            name: name.to_owned(),
-            expires: clock::after(clock::now(), lifetime),
-            proof,
-        };
-        let user = self.user(&session, token).ok_or(LoginError::NoSession)?;
+        let user = self.user(session, token).ok_or(LoginError::NoSession)?;
         let own = Range::prefix(&keys::session(&token.user, ""));
         let mut earlier = broker.transaction().read(own).await?;
         earlier.sort_by_key(|it| std::cmp::Reverse(it.created));
         for entry in earlier.iter().skip(MAX_SESSIONS - 1) {
             end(broker, entry.lease).await?;
         }
-        let lease = broker
-            .store
-            .grant(LIFETIME)
-            .await
-            .map_err(DatabaseError::from)?;
+        let lease = new_lease(broker).await?;
         let mut transaction = broker.transaction();
-        transaction.put(token.key(), &session, Some(lease));
+        transaction.put(token.key(), session, Some(lease));
         transaction.commit().await?;
+        if let Some(grant) = shared {
+            share(broker, &token.user, grant).await?;
+        }
         Ok((token.text(), user))
     }
 
-    /// The holder of a token. A person's groups are at most `oidc.recheck_after` old.
+    /// The holder of a token.
     pub(in crate::api) async fn resume(
         self: &Arc<Self>,
         broker: &Arc<Broker>,
         token: &str,
+        check: GroupCheck,
     ) -> Result<User, LoginError> {
         let token = Token::parse(token).ok_or(LoginError::NoSession)?;
         loop {
@@ -145,13 +173,11 @@ impl Logins {
                 return Ok(user);
             };
             let until = clock::after(person.checked, provider.config.recheck_after);
-            if (person.checked.saturating_sub(CLOCK_TOLERANCE)..until).contains(&now) {
+            let is_current = (person.checked.saturating_sub(CLOCK_TOLERANCE)..until).contains(&now);
+            if is_current || check == GroupCheck::Stored {
                 return Ok(user);
             }
-            if person
-                .rechecking
-                .is_some_and(|it| it.abs_diff(now) < RECHECK_TIMEOUT)
-            {
+            if recheck::is_running(person.rechecking, now) {
                 tokio::time::sleep(POLL).await;
                 continue;
             }
@@ -181,12 +207,17 @@ impl Logins {
         let (Proof::Oidc(person), Some(provider)) = (&mut session.proof, &self.provider) else {
             return Err(LoginError::NoSession);
         };
-        let grant = token
-            .decrypt(&person.grant)
-            .and_then(|it| serde_json::from_slice(&it).ok());
-        let mut grant = grant.ok_or(LoginError::NoSession)?;
-        let result = provider.refresh(&mut grant).await;
-        (person.grant, person.rechecking) = (encrypted(&grant, token), None);
+        let result = match &mut person.grant {
+            StoredGrant::Own(stored) => {
+                let grant = oidc::Grant::decrypt(stored, token);
+                let mut grant = grant.ok_or(LoginError::NoSession)?;
+                let result = provider.refresh(&mut grant).await;
+                *stored = grant.encrypt(token);
+                result
+            }
+            StoredGrant::Shared(key) => key.refresh(broker, provider, token).await?,
+        };
+        person.rechecking = None;
         match &result {
             Ok(groups) => (person.groups, person.checked) = (self.relevant(groups), clock::now()),
             Err(oidc::Error::Rejected(_)) => person.groups.clear(),
@@ -210,10 +241,16 @@ impl Logins {
     }
 
     fn person(&self, identity: &Identity, token: &Token) -> Person {
+        let provider = self.provider.as_ref();
+        let grant = if provider.is_some_and(|it| it.config.share_refresh_token) {
+            StoredGrant::Shared(SessionKey::generate(token))
+        } else {
+            StoredGrant::Own(identity.grant.encrypt(token))
+        };
         Person {
             issuer: identity.issuer.clone(),
             groups: self.relevant(&identity.groups),
-            grant: encrypted(&identity.grant, token),
+            grant,
             checked: clock::now(),
             rechecking: None,
         }
@@ -250,8 +287,27 @@ impl User {
     }
 }
 
-fn encrypted(grant: &oidc::Grant, token: &Token) -> String {
-    token.encrypt(serde_json::to_vec(grant).expect("it has only text"))
+/// Replaces a person's [`SharedGrant`]. Its lease is its own, so that it outlasts every session and any logout.
+async fn share(broker: &Broker, user: &str, grant: &oidc::Grant) -> Result<(), LoginError> {
+    let key = keys::shared_grant(user);
+    let lease = new_lease(broker).await?;
+    loop {
+        let mut transaction = broker.transaction();
+        let previous = transaction.entry(&key).await?;
+        // The sessions are no condition of the transaction, because each recheck changes one. A login that adds one writes `key` next.
+        let prefix = keys::session(user, "");
+        let sessions: Vec<Session> = broker.transaction().all(&prefix).await?;
+        let recipients = Vec::from_iter(sessions.iter().filter_map(Session::recipient));
+        let shared = SharedGrant::seal(grant, recipients);
+        transaction.put(key.clone(), &shared, Some(lease));
+        if transaction.commit().await?.is_some() {
+            return Ok(end(broker, previous.and_then(|it| it.lease)).await?);
+        }
+    }
+}
+
+async fn new_lease(broker: &Broker) -> Result<LeaseId, DatabaseError> {
+    Ok(broker.store.grant(LIFETIME).await?)
 }
 
 /// A session's record goes with its lease.

@@ -77,7 +77,7 @@ impl From<LoginError> for Error {
             LoginError::NoSession | LoginError::Provider(oidc::Error::Rejected(_)) => {
                 StatusCode::UNAUTHORIZED
             }
-            LoginError::NoAccount(_) => StatusCode::FORBIDDEN,
+            LoginError::NoAccount { .. } => StatusCode::FORBIDDEN,
             LoginError::Provider(oidc::Error::Unavailable) | LoginError::Store(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }

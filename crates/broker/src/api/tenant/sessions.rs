@@ -125,7 +125,7 @@ pub(super) async fn log_in_with_code(
         .map_err(LoginError::from)
         .inspect_err(|_| entry.rejected(None, &api.failures))?;
     let started = api.logins.start_for_person(&api.broker, &identity).await;
-    if let Err(LoginError::NoAccount(name)) = &started {
+    if let Err(LoginError::NoAccount { name, .. }) = &started {
         entry.served(&format!("user {name}"), StatusCode::FORBIDDEN);
     }
     Ok(new_session(started?, &entry))

@@ -52,8 +52,11 @@ impl Claims {
         self.0.get(name)?.as_str()
     }
 
-    /// Some providers send a single group as a string.
-    pub(super) fn list(&self, name: &str) -> Vec<String> {
+    /// The groups in the claim `name`. Some providers send a single group as a string.
+    pub(super) fn groups(&self, name: &str) -> Vec<String> {
+        if self.is_unverified(name) {
+            return Vec::new();
+        }
         let values = match self.0.get(name) {
             Some(Value::Array(values)) => values.iter().collect(),
             other => Vec::from_iter(other),
@@ -62,6 +65,30 @@ impl Claims {
             .into_iter()
             .filter_map(|it| Some(it.as_str()?.to_owned()))
             .collect()
+    }
+
+    /// Says what the claim `name` has, and which claims came. It includes the values of no other claim.
+    pub(super) fn describe(&self, name: &str) -> String {
+        let names = Vec::from_iter(self.0.keys().map(String::as_str));
+        let names = cut(&names.join(", "));
+        if !self.has(name) {
+            return format!("the provider sent no claim `{name}`, only {names}");
+        }
+        let groups = self.groups(name);
+        let content = if self.is_unverified(name) {
+            "is not verified".to_owned()
+        } else if groups.is_empty() {
+            "has no names".to_owned()
+        } else {
+            format!("has {}", cut(&groups.join(", ")))
+        };
+        format!("the claim `{name}` {content}; the provider sent {names}")
+    }
+
+    /// At many providers, anyone can enter another person's address. Some send `email_verified` as a string.
+    fn is_unverified(&self, name: &str) -> bool {
+        let verified = self.0.get("email_verified");
+        name == "email" && verified.is_some_and(|it| *it != true && *it != "true")
     }
 
     pub(super) fn name(&self) -> String {
@@ -94,6 +121,43 @@ mod tests {
     }
 
     #[test]
+    fn an_address_is_a_group_unless_it_is_marked_as_unverified() {
+        for (verified, count) in [
+            (None, 1),
+            (Some(json!(true)), 1),
+            (Some(json!("true")), 1),
+            (Some(json!(false)), 0),
+            (Some(json!("false")), 0),
+        ] {
+            let mut claims = json!({"email": "ann@example.org", "groups": ["staff"]});
+            if let Some(verified) = verified {
+                claims["email_verified"] = verified;
+            }
+            let parsed = Claims::deserialize(&claims).unwrap();
+            assert_eq!(parsed.groups("email").len(), count, "{claims}");
+            assert_eq!(parsed.groups("groups"), ["staff"]);
+        }
+    }
+
+    #[test]
+    fn a_description_has_the_names_of_all_claims_and_the_values_of_one() {
+        let claims = json!({"email": "a@b", "email_verified": false, "roles": ["x", "y"], "z": []});
+        let claims = Claims::deserialize(claims).unwrap();
+        for (name, expected) in [
+            ("groups", "the provider sent no claim `groups`, only"),
+            ("roles", "the claim `roles` has x, y; the provider sent"),
+            ("z", "the claim `z` has no names; the provider sent"),
+            (
+                "email",
+                "the claim `email` is not verified; the provider sent",
+            ),
+        ] {
+            let expected = format!("{expected} email, email_verified, roles, z");
+            assert_eq!(claims.describe(name), expected);
+        }
+    }
+
+    #[test]
     fn only_a_current_token_of_the_provider_for_this_client_is_accepted() {
         let config = OidcLogin {
             issuer: "https://login.example".to_owned(),
@@ -104,6 +168,8 @@ mod tests {
             prompt_consent: true,
             groups_claim: "groups".to_owned(),
             recheck_after: Duration::ZERO,
+            authorization_parameters: Vec::new(),
+            share_refresh_token: false,
         };
         let (own, shared) = (key(), EncodingKey::from_secret(&[7; 32]).unwrap());
         let published = [(&own, Algorithm::ES256), (&shared, Algorithm::HS256)]
@@ -121,7 +187,9 @@ mod tests {
             verify(&token, &keys, &config)
         };
         assert_eq!(
-            check(&good, &own, Algorithm::ES256).unwrap().list("groups"),
+            check(&good, &own, Algorithm::ES256)
+                .unwrap()
+                .groups("groups"),
             ["staff"]
         );
         let foreign = key();
