@@ -47,6 +47,7 @@ packages_for() {
             nextest | axe | seaweedfs | gateway | kubernetes*) echo "$NEEDS_CONDA" ;;
             glewlwyd) echo 'sqlite3:sqlite3 libcbor0.8:/usr/lib/*/libcbor.so.0.8 libconfig9:/usr/lib/*/libconfig.so.9' \
                 'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
+            keycloak) echo 'curl:curl openjdk-17-jre-headless:java' ;;
             postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
             sshd) echo 'openssh-client:ssh libwrap0:/usr/lib/*/libwrap.so.0' ;;
             edge) echo "$NEEDS_EDGE faketime:faketime" ;;
@@ -81,6 +82,7 @@ download() {
                 conda_forge "$cache/seaweedfs-4.18" 1 bin \
                     linux-64/seaweedfs-4.18-hfc2019e_0.conda:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
             axe) fetch_axe ;;
+            keycloak) fetch_keycloak ;;
             benches) unpack_peers_once ;;
             gateway) fetch_gateway ;;
             kubernetes*) fetch_kubernetes "$need" ;;
@@ -169,6 +171,19 @@ fetch_axe() (
     echo 'e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745  axe.tgz' | sha256sum --check --status ||
         die "$address does not have the pinned SHA-256: check your proxy"
     mkdir -p "$unpacked" && tar -xzf axe.tgz package/axe.min.js && mv package/axe.min.js "$unpacked"
+)
+
+# Keycloak's distribution, from Maven Central.
+fetch_keycloak() (
+    version=26.7.3
+    unpacked=$cache/keycloak-$version
+    address=https://repo.maven.apache.org/maven2/org/keycloak/keycloak-quarkus-dist/$version/keycloak-quarkus-dist-$version.tar.gz
+    mkdir -p "$cache" && exec 5>"$unpacked.lock" && flock 5 || return
+    [ ! -d "$unpacked" ] || return 0
+    cd "$scratch" && curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output keycloak.tgz "$address" || return
+    echo '77657f30b7e90d70f727712ce1c967f430fd6a5e9f458d32d8c6df0635345f47  keycloak.tgz' | sha256sum --check --status ||
+        die "$address does not have the pinned SHA-256: check your proxy"
+    mkdir -p "$unpacked.partial" && tar -xzf keycloak.tgz -C "$unpacked.partial" --strip-components 1 && mv "$unpacked.partial" "$unpacked"
 )
 
 # fetch_packages DIRECTORY PACKAGE...: likewise.

@@ -5,6 +5,7 @@ pub mod etcd;
 pub mod glewlwyd;
 pub mod http2;
 pub mod keepalived;
+pub mod keycloak;
 pub mod nginx;
 pub mod pebble;
 pub mod postgres;

@@ -17,22 +17,27 @@ impl Broker {
     #[must_use]
     pub fn with_provider(&self, host: &str, recheck_after: &str) -> Glewlwyd {
         let provider = Glewlwyd::start_at(self.address().ip(), None, &self.ca).expect("it starts");
-        let mut oidc = provider
+        let oidc = provider
             .register(host, self.directory())
             .expect("it takes a client");
-        oidc["recheck_after"] = json!(recheck_after);
         for (name, group) in [("ann", "acme-admins"), ("vic", "acme-staff")] {
             provider
                 .set_user(name, &["everyone", group])
                 .expect("it takes a user");
         }
+        self.use_oidc(oidc, recheck_after);
+        provider
+    }
+
+    /// Restarts it with this `oidc` section. The groups `acme-admins` and `acme-staff` have the two roles in `acme`.
+    pub fn use_oidc(&self, mut oidc: Value, recheck_after: &str) {
+        oidc["recheck_after"] = json!(recheck_after);
         let accounts = json!([
             {"name": "platform", "password_file": "password"},
             {"name": "acme", "password_file": "password", "tenant": "acme", "admins": ["acme-admins"], "viewers": ["acme-staff"]},
         ]);
         self.configure(json!({"oidc": oidc, "accounts": accounts}));
         self.restart();
-        provider
     }
 
     /// A client without credentials.

@@ -1,7 +1,7 @@
 //! The console in headless Chromium, with a real OIDC provider and simulated clusters. `journey` has a real cluster.
 
 mod journey;
-mod tab;
+pub(crate) mod tab;
 
 use harness::broker::{Broker, PASSWORD, Verb};
 use harness::clients::browser::Browser;

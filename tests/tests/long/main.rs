@@ -24,6 +24,7 @@ mod etcd;
 mod fleet_page;
 mod floods;
 mod grows;
+mod keycloak;
 mod killed;
 mod library;
 mod load_balancers;

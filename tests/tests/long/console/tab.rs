@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// The open dialog, or else the page.
 const SCOPE: &str = "(document.querySelector('dialog') ?? document)";
 
-pub(super) struct Tab {
+pub(crate) struct Tab {
     pub(super) browser: Browser,
     /// Of each wait.
     timeout: Duration,
@@ -21,7 +21,7 @@ pub(super) struct Tab {
 }
 
 impl Tab {
-    pub(super) fn new(mut browser: Browser, timeout: Duration) -> Self {
+    pub(crate) fn new(mut browser: Browser, timeout: Duration) -> Self {
         let downloads = Folder::new("downloads").unwrap();
         browser
             .call(
@@ -36,20 +36,20 @@ impl Tab {
         }
     }
 
-    pub(super) fn open(&mut self, url: &str) {
+    pub(crate) fn open(&mut self, url: &str) {
         self.browser
             .call("Page.navigate", json!({"url": url}))
             .unwrap();
     }
 
     #[track_caller]
-    pub(super) fn run(&mut self, expression: &str) -> Value {
+    pub(crate) fn run(&mut self, expression: &str) -> Value {
         self.browser.evaluate(expression).unwrap()
     }
 
     /// Waits until an expression is true.
     #[track_caller]
-    pub(super) fn until(&mut self, expression: &str) {
+    pub(crate) fn until(&mut self, expression: &str) {
         let holds = || {
             self.browser
                 .evaluate(expression)
@@ -66,7 +66,7 @@ impl Tab {
     }
 
     #[track_caller]
-    pub(super) fn shows(&mut self, selector: &str, text: &str) {
+    pub(crate) fn shows(&mut self, selector: &str, text: &str) {
         self.until(&format!(
             "[...document.querySelectorAll({})].some((it) => it.innerText.includes({}))",
             json!(selector),
@@ -76,7 +76,7 @@ impl Tab {
 
     /// Presses Enter on the link, button or summary with this text.
     #[track_caller]
-    pub(super) fn press(&mut self, text: &str) {
+    pub(crate) fn press(&mut self, text: &str) {
         let control = format!(
             "[...{SCOPE}.querySelectorAll('a, button, summary')].find((it) => it.innerText.trim() === {})",
             json!(text)
@@ -89,7 +89,7 @@ impl Tab {
 
     /// Replaces the text of a field.
     #[track_caller]
-    pub(super) fn fill(&mut self, name: &str, text: &str) {
+    pub(crate) fn fill(&mut self, name: &str, text: &str) {
         let field = format!("{SCOPE}.querySelector('[name={name}]')");
         self.until(&format!(
             "({field}.focus(), {field}.select(), document.activeElement === {field})"
