@@ -462,9 +462,8 @@ impl Guard {
         }
         self.devices = devices;
         self.look_around(self.around.is_conntrack_full);
-        // Before attaching mends in passing what is to be told of.
-        self.mend_bpf();
         self.fast.attach(&self.devices);
+        self.mend_bpf();
     }
 
     /// Takes in what the rules have from the node itself: routes above all.

@@ -147,6 +147,8 @@ pub(super) struct Links {
     folder: PathBuf,
     held: BTreeMap<Place, Held>,
     filters: Filters,
+    /// The devices on which a held link had to be replaced or pinned again, by index.
+    repaired: BTreeMap<u32, String>,
 }
 
 struct Held {
@@ -161,6 +163,7 @@ impl Links {
             folder: pins.links(),
             held: BTreeMap::new(),
             filters: Filters::default(),
+            repaired: BTreeMap::new(),
         }
     }
 
@@ -266,6 +269,13 @@ impl Links {
         self.held.iter().filter_map(broken).chain(filters).collect()
     }
 
+    /// The names of the devices whose link or filter was restored since the last call, by index.
+    pub(super) fn take_repaired(&mut self) -> BTreeMap<u32, String> {
+        let mut repaired = std::mem::take(&mut self.repaired);
+        repaired.append(&mut self.filters.repaired);
+        repaired
+    }
+
     /// Whether the program sees everything that leaves by the device.
     fn watch_device(&mut self, device: &Device, program: (BorrowedFd<'_>, u32)) -> bool {
         match self.ensure(device, Hook::Out, program) {
@@ -309,9 +319,14 @@ impl Links {
     ) -> io::Result<()> {
         let key = (device.index, hook);
         let path = path_of(&self.folder, key);
+        let was_held = self.held.contains_key(&key);
+        let mut is_intact = false;
         let link = match kernel::open(&path) {
             Ok(pinned) => match revived(&pinned, device.index, program, number)? {
-                true => pinned,
+                true => {
+                    is_intact = true;
+                    pinned
+                }
                 false => {
                     fs::remove_file(&path)?;
                     new_link(device.index, hook, program, &path)?
@@ -335,6 +350,9 @@ impl Links {
             program: number,
         };
         self.held.insert(key, held);
+        if was_held && !is_intact {
+            self.repaired.insert(device.index, device.name.clone());
+        }
         Ok(())
     }
 }

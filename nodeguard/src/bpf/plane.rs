@@ -1,5 +1,6 @@
 //! The loaded plane.
 
+use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
@@ -196,6 +197,12 @@ impl Plane {
             self.unsettled = false;
         }
         Ok(self.links.check())
+    }
+
+    /// The names of the devices on which [`Plane::attach`] has restored a link or filter since the last call, by index.
+    /// That includes one that was detached after the last [`Plane::check`].
+    pub fn take_repaired(&mut self) -> BTreeMap<u32, String> {
+        self.links.take_repaired()
     }
 
     /// What has been counted, by this process and those before.

@@ -243,15 +243,20 @@ impl FastPlane {
                 return Vec::new();
             }
         };
-        if detached.is_empty() {
-            return Vec::new();
+        if !detached.is_empty() {
+            self.attach(devices);
         }
-        self.attach(devices);
-        detached
+        let Loaded::Plane(plane) = &mut self.loaded else {
+            return Vec::new();
+        };
+        // Every attachment repairs what it finds, also one that was made for a new device or policy.
+        let mut affected = plane.take_repaired();
+        affected.extend(detached.into_iter().map(|it| (it.index, it.name)));
+        affected
             .into_iter()
             // A device that went took its link along; nobody did that to us. Word of it may still be on its way.
-            .filter(|it| devices.links.contains_key(&it.index) && !is_gone(it.index))
-            .map(|it| it.name)
+            .filter(|(index, _)| devices.links.contains_key(index) && !is_gone(*index))
+            .map(|(_, name)| name)
             .collect()
     }
 

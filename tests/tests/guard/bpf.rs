@@ -157,8 +157,12 @@ fn what_is_detached_by_hand_is_noticed_and_mended() {
         let detached = plane.check().unwrap();
         assert_eq!(detached.len(), 1);
         assert_eq!((detached[0].index, detached[0].mode), (scene.device, mode));
+        assert!(plane.take_repaired().is_empty());
         scene.attach(&mut plane, mode);
         assert_eq!(plane.check().unwrap(), []);
+        assert!(plane.take_repaired().into_keys().eq([scene.device]));
+        scene.attach(&mut plane, mode);
+        assert!(plane.take_repaired().is_empty());
         scene.assert_enforced();
 
         std::fs::remove_file(pin(&scene, mode)).unwrap();

@@ -17,12 +17,22 @@ const FIRST_HANDLE: u32 = 0x6e67_0001;
 
 /// The filters that this process maintains.
 #[derive(Default)]
-pub(super) struct Filters(BTreeMap<Chain, Installed>);
+pub(super) struct Filters {
+    installed: BTreeMap<Chain, Installed>,
+    /// The devices on which a filter of this process was missing or overtaken, by index.
+    pub(super) repaired: BTreeMap<u32, String>,
+}
 
 struct Installed {
     device: String,
     program: u32,
     is_first: bool,
+}
+
+impl Installed {
+    fn has_drifted(&self, filters: &[Filter]) -> bool {
+        position(filters, self.program).map(|it| it == 0) != Some(self.is_first)
+    }
 }
 
 impl Filters {
@@ -35,6 +45,10 @@ impl Filters {
         (program, id): (BorrowedFd<'_>, u32),
     ) -> io::Result<bool> {
         let mut filters = rtnetlink::filters(chain)?;
+        let has_drifted = self
+            .installed
+            .get(&chain)
+            .is_some_and(|it| it.has_drifted(&filters));
         let count = filters.iter().filter(|it| is_ours(it)).count();
         if position(&filters, id) != Some(0) || count > 1 {
             install(chain, &filters, program)?;
@@ -46,26 +60,30 @@ impl Filters {
             program: id,
             is_first,
         };
-        self.0.insert(chain, installed);
+        self.installed.insert(chain, installed);
+        if has_drifted {
+            self.repaired.insert(chain.0, device.to_owned());
+        }
         Ok(is_first)
     }
 
     pub(super) fn contains(&self, chain: Chain) -> bool {
-        self.0.contains_key(&chain)
+        self.installed.contains_key(&chain)
     }
 
     /// Index and name of each device whose filter is gone, or has lost or gained the first place.
     pub(super) fn drifted(&self) -> impl Iterator<Item = (u32, &str)> {
-        self.0.iter().filter_map(|(&chain, installed)| {
+        self.installed.iter().filter_map(|(&chain, installed)| {
             let filters = rtnetlink::filters(chain).unwrap_or_default();
-            let is_first = position(&filters, installed.program).map(|it| it == 0);
-            (is_first != Some(installed.is_first)).then_some((chain.0, &*installed.device))
+            installed
+                .has_drifted(&filters)
+                .then_some((chain.0, &*installed.device))
         })
     }
 
     /// Removes the guard's filters from all other chains, whichever process installed them.
     pub(super) fn retain(&mut self, keep: impl Fn(Chain) -> bool) -> io::Result<()> {
-        self.0.retain(|chain, _| keep(*chain));
+        self.installed.retain(|chain, _| keep(*chain));
         for (device, directions) in rtnetlink::qdiscs()? {
             let chains = directions.iter().map(|direction| (device, *direction));
             match chains.filter(|it| !keep(*it)).try_for_each(remove) {
