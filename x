@@ -119,8 +119,8 @@ Builds and downloads:
   hot-code        Rewrite router/hot-code.txt, the functions that the router runs in its benchmark. Release builds place
                   them together, which saves memory; an outdated list only saves less. Needs root and an idle machine.
 
-  host-root       Build target/hosts/root, the Debian 12 root of the test hosts, from the Debian mirror (or
-                  GATEHOUSE_MIRROR): 1 to 2 minutes, 300 MB. Other commands do this on first use.
+  host-root       Build the stock Debian 13 of the test hosts in target/hosts, from the Debian mirror (or GATEHOUSE_MIRROR).
+                  Other commands do this on first use. With GATEHOUSE_HOST_RELEASE=bookworm, all of them use Debian 12.
 
   kubernetes      Download the binaries of the test clusters: Kubernetes 1.34.3, 1.33.4 (to upgrade from) and 1.20.3
                   (for Docker) and CoreDNS from conda-forge (x86 only); etcd and container runtimes from Debian. Other

@@ -95,8 +95,7 @@ create_files() {
         --rawfile private "$home/host-key" --rawfile public "$home/host-key.pub" '{
         ssh_authorized_keys: [$broker, $login | rtrimstr("\n")],
         ssh_keys: {ed25519_private: $private, ed25519_public: $public},
-        manage_etc_hosts: "localhost",
-        packages: ["ca-certificates", "iproute2", "iptables", "nftables"]
+        manage_etc_hosts: "localhost"
     }' >>"$home/user-data"
     cat >"$home/network-config" <<END
 version: 2

@@ -24,9 +24,10 @@ use crate::model::error::Error;
 use crate::model::plan::{Action, Change, Plan, Step, names};
 use crate::model::target::Remedy;
 use crate::phases::{
-    addons, etcd, guard, ingress, maintenance, nodes, platform, registry, removal, sizes, volumes,
-    wireguard,
+    addons, etcd, guard, ingress, maintenance, nodes, packages, platform, registry, removal, sizes,
+    volumes, wireguard,
 };
+use crate::planning::survey::enrolment::prepare_pool_host;
 
 /// How long a component may take to work after its start.
 const START_SECONDS: u64 = 120;
@@ -207,6 +208,7 @@ fn advise(site: &Site<'_>, step: &Step, error: Error) -> Error {
 fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
     let host = &step.host;
     match &step.action {
+        Action::Install(missing) => packages::run(site, host, missing),
         Action::Send(items) => site.send(host, items),
         Action::Component(component, change) => install(site, keys, host, component, change),
         Action::Stop(unit) => site.stop(host, unit),
@@ -222,7 +224,7 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Volume(change) => volumes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
         Action::Maintain(what) => maintenance::run(site, host, what),
-        Action::Platform(change) => platform::run(site, host, change),
+        Action::Platform(change) => platform::run(site, host, change, prepare_pool_host),
         Action::Registry(change) => registry::run(site, host, change),
         Action::Reset(role) => {
             removal::confirm(site, *role, host)?;

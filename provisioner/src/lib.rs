@@ -23,8 +23,9 @@ mod checks;
 
 mod installers;
 
-mod execution;
 mod planning;
+
+mod execution;
 
 pub mod operations;
 

@@ -1,9 +1,9 @@
 # shellcheck shell=sh disable=SC2154 # root, target and the functions are those of ./x
-# The hypervisor of the drill `libvirt`: a copy of the real hosts' root, with libvirt, QEMU and a Debian 13 image. Read by ./x.
+# The hypervisor of the drill `libvirt`: a copy of the real hosts' Debian 12, with libvirt, QEMU and a Debian 13 image. Read by ./x.
 set -eu
 
 HYPERVISOR_PACKAGES='libvirt-daemon-system libvirt-clients qemu-system-x86 qemu-utils xorriso jq fdisk grub-pc-bin e2fsprogs'
-# The core of Debian's cloud image, and what the provider asks cloud-init for: the guest cannot reach a mirror.
+# The core of Debian's cloud image, and the packages that Gatehouse would install: the guest cannot reach a mirror.
 GUEST_PACKAGES='linux-image-cloud-amd64 systemd-sysv systemd-resolved libpam-systemd dbus udev apparmor cloud-init cloud-guest-utils
     netplan.io openssh-server sudo e2fsprogs btrfs-progs linux-sysctl-defaults zstd needrestart ca-certificates iproute2 iptables nftables'
 
@@ -16,34 +16,13 @@ libvirt_root() (
     if cat "$@" | cmp -s - "$hosts/libvirt/recipe"; then return; fi
     say 'builds a hypervisor and a Debian 13 image: 900 MB, once, a few minutes'
     rm -rf --one-file-system "$hosts/libvirt" "$new"
-    eval "$(apt-config shell http_proxy Acquire::http::Proxy https_proxy Acquire::https::Proxy | sed '/DIRECT/d; s/^/export /')"
     {
-        cp -a "$hosts/root" "$new" && install_into "$new" "$HYPERVISOR_PACKAGES" &&
-            debootstrap --variant=minbase trixie "$new/guest" "${GATEHOUSE_MIRROR:-http://deb.debian.org/debian}" &&
+        cp -a "$hosts/bookworm" "$new" && install_into "$new" "$HYPERVISOR_PACKAGES" &&
+            bootstrap "$new/guest" trixie &&
             install_into "$new/guest" "$GUEST_PACKAGES" && make_guest_image "$new"
     } >"$hosts/libvirt.log" 2>&1 || { tail -n 20 "$hosts/libvirt.log"; return 1; }
     cat "$@" >"$new/recipe" && sync -f "$new" && mv "$new" "$hosts/libvirt"
 )
-
-# in_root DIRECTORY: runs the script on standard input there. No mount or process outlives it.
-in_root() {
-    unshare --mount --pid --uts --fork --kill-child --mount-proc="$1/proc" chroot "$1" env -u TMPDIR LC_ALL=C sh -ec "$(cat)" </dev/null
-}
-
-# install_into DIRECTORY PACKAGES: starts no service.
-install_into() {
-    cp /etc/resolv.conf "$1/etc/resolv.conf" && apt-config dump Acquire::Check-Date Acquire::Check-Valid-Until >"$1/etc/apt/apt.conf" || return
-    in_root "$1" <<END
-        printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d
-        packages='$2'
-        apt-get -q update
-        DEBIAN_FRONTEND=noninteractive apt-get -q -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io install \$packages
-        apt-get clean
-        rm -rf /usr/sbin/policy-rc.d /var/lib/apt/lists/* /etc/apt/sources.list /etc/ssh/ssh_host_* /var/lib/dbus/machine-id /etc/hostname /run/*
-        : >/etc/machine-id
-        [ -L /etc/resolv.conf ] || : >/etc/resolv.conf
-END
-}
 
 # Turns /guest into a bootable disk. GRUB is written with dd, because grub-install needs a block device.
 make_guest_image() {

@@ -72,7 +72,7 @@ download() {
             nextest) tool cargo-nextest "$NEXTEST" ;;
             hosts) as_root_x make-host-root ;;
             qemu) qemu_root ;;
-            libvirt) host_root && libvirt_root ;;
+            libvirt) (GATEHOUSE_HOST_RELEASE=bookworm && host_root) && libvirt_root ;;
             parts) build_parts ;;
             promtool) fetch_promtool ;;
             postgres) fetch_packages postgres-15 postgresql-15 postgresql-client-15 ;;

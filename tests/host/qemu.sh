@@ -1,15 +1,14 @@
-# shellcheck shell=sh disable=SC2034,SC2154 # root and target are those of ./x; the lists are read by root.sh
+# shellcheck shell=sh disable=SC2154 # root and target are those of ./x
 # The Debian of hosts that have a kernel of their own (tests/src/hosts/real_host/qemu.rs); read by ./x.
 set -eu
 
 # Makes it unless it is there already: the root of real hosts, with what Debian's cloud images boot. A copy of both recipes marks it.
 qemu_root() (
-    HOST_PACKAGES="$HOST_PACKAGES linux-image-cloud-amd64 apparmor"
     hosts=$target/hosts
     recipe=$hosts/qemu-recipe
     mkdir -p "$hosts" && exec 9>"$hosts/qemu.lock" && flock 9 || return
     cat "$root/tests/host/root.sh" "$root/tests/host/qemu.sh" >"$recipe" || return
     if cmp -s "$recipe" "$hosts/qemu/gatehouse-host-root"; then return; fi
     rm -rf --one-file-system "$hosts/qemu"
-    make_host_root "$hosts/qemu"
+    make_host_root "$hosts/qemu" trixie linux-image-cloud-amd64
 )

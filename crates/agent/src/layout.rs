@@ -10,6 +10,8 @@ pub const BIN: &str = "/opt/gatehouse/bin";
 pub const STATE: &str = "/var/lib/gatehouse";
 /// What lasts until the next boot: the agent, the lock.
 pub const RUNTIME: &str = "/run/gatehouse";
+/// Its modification time is that of the last attempt to install packages.
+pub const PACKAGES_TRIED: &str = "/run/gatehouse/packages-tried";
 /// Units.
 pub const UNITS: &str = "/etc/systemd/system";
 /// The kubeconfig of the cluster's administrator, on a master.

@@ -8,6 +8,7 @@ mod field_change;
 mod harmless;
 pub(crate) mod isolation;
 pub(crate) mod names;
+pub(crate) mod packages;
 mod phase;
 pub(crate) mod placement;
 pub(crate) mod reserved;

@@ -6,7 +6,7 @@ use agent::facts::{Machine, Query};
 use agent::layout::MASTER_UNITS;
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::{Phase, etcd, nodes, sizes};
+use super::{Phase, etcd, nodes, sizes, transient_unit};
 use crate::host::site::Site;
 use crate::host::wait::unless;
 use crate::model::plan::action::Maintenance;
@@ -15,7 +15,6 @@ use crate::model::render::{self, platform, registrar};
 use crate::model::target::Remedy;
 use crate::model::untrusted;
 
-/// The command runs in a unit of its own, so that a lost connection does not interrupt the package manager.
 const UNIT: &str = "gatehouse-maintenance.service";
 
 /// The steps for these hosts, or for all if none is named. Masters come first, and of them etcd's leader last.
@@ -166,43 +165,8 @@ fn machine(site: &Site<'_>, host: &str) -> Result<Machine> {
 fn patch(site: &Site<'_>, host: &str) -> Result<()> {
     let settings = &site.spec.maintenance;
     let seconds = settings.timeout.as_secs().max(1);
-    let is_idle = ["sh", "-c", r#"! systemctl is-active --quiet "$0""#, UNIT];
-    site.wait(
-        host,
-        "an earlier patch command to finish",
-        is_idle.map(str::to_owned).into(),
-        seconds,
-    )?;
-    if settings.command.is_empty() {
-        return Ok(());
-    }
-    let options = format!(
-        "systemd-run --quiet --wait --collect --unit={UNIT} --property=RuntimeMaxSec={seconds} --setenv=DEBIAN_FRONTEND=noninteractive --"
-    );
-    // systemd would expand variables.
-    let command = settings.command.iter().map(|it| it.replace('$', "$$"));
-    let end = site.try_run(
-        host,
-        options
-            .split(' ')
-            .map(str::to_owned)
-            .chain(command)
-            .collect(),
-        "",
-        seconds + 120,
-    )?;
-    if end.status != Some(0) {
-        let log = site
-            .run(
-                host,
-                &["journalctl", "--output=cat", "--lines=15", "--unit", UNIT],
-                "",
-            )
-            .unwrap_or_default();
-        bail!(
-            "`maintenance.command` failed, or exceeded `maintenance.timeout` ({seconds} s){}",
-            untrusted::quoted(&(log + &end.stderr))
-        );
+    if let Err(log) = transient_unit::run(site, host, UNIT, &settings.command, seconds)? {
+        bail!("`maintenance.command` failed, or exceeded `maintenance.timeout` ({seconds} s){log}");
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ use config::platform::FILES;
 pub(crate) use self::broker::{FLEET, fleet_query, report, wait_for_rollouts};
 pub(crate) use self::execution::run;
 pub(crate) use self::revocation::stored_secrets_serials;
-use super::{Phase, authorities, bundle, etcd, guard, nodes, record};
+use super::{Phase, authorities, bundle, etcd, guard, nodes, packages, record};
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::action::PlatformChange as Change;
 use crate::model::plan::{Action, Plan, PlatformPart, Step, View};
@@ -112,6 +112,7 @@ pub(crate) fn plan(view: &View<'_>, part: &PlatformPart) -> Plan {
     };
     record::plan_arrivals(Phase::Inventory, view, &mut it.plan);
     it.record(Phase::Inventory, |_| {});
+    packages::plan(Phase::Packages, view, &mut it.plan);
     bundle::plan(Phase::Bundle, view, &mut it.plan);
     let first = it.plan.steps.len();
     it.plan.is_partial = it.add_steps().is_break();

@@ -12,7 +12,7 @@ use crate::model::render::{self, Context, backup, nodeguard, registrar};
 use crate::model::state;
 use crate::phases::{
     addons, authorities, bundle, control_plane, etcd, guard, network, network_policy, nodes,
-    record, registry, sizes, wireguard, workers,
+    packages, record, registry, sizes, wireguard, workers,
 };
 use crate::planning::preflight;
 
@@ -62,6 +62,7 @@ fn plan_cluster(view: &View<'_>, cluster: &ClusterPart) -> Plan {
 fn plan_phase(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
     match phase {
         Phase::Inventory => record::plan_arrivals(phase, view, plan),
+        Phase::Packages => packages::plan(phase, view, plan),
         Phase::Bundle => bundle::plan(phase, view, plan),
         Phase::NodeGuard => guard::plan_arrivals(phase, view, plan),
         Phase::WireGuard => wireguard::plan(phase, view, plan),

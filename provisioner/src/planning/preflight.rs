@@ -13,7 +13,9 @@ mod workloads;
 pub(crate) use blame::unfit;
 use config::ports;
 use config::roles::Role;
-pub(crate) use host::{notices as host_notices, problems as host_problems, setup_query};
+pub(crate) use host::{
+    defects as host_defects, notices as host_notices, problems as host_problems, setup_query,
+};
 pub(crate) use workloads::obstacles;
 
 use crate::installers;

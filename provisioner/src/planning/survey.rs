@@ -1,6 +1,7 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
 mod domains;
+pub(crate) mod enrolment;
 mod facts;
 pub(crate) mod platform;
 mod retry;

@@ -130,6 +130,7 @@ impl Progress {
 fn activity(phase: Phase) -> &'static str {
     match phase {
         Phase::Inventory => "recording the hosts",
+        Phase::Packages => "installing packages",
         Phase::Bundle => "uploading software",
         Phase::NodeGuard => "isolating the hosts",
         Phase::WireGuard => "encrypting the network",

@@ -36,6 +36,10 @@ pub enum Condition {
     CloudInit,
     /// `/etc/fstab` enables swap at boot.
     SwapAtBoot,
+    /// apt is missing, or has no source of packages.
+    NoPackageSource,
+    /// The provisioner has tried to install packages within the last hour.
+    PackagesTried,
 }
 
 /// An assignment in a sysctl file.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use agent::component::Component;
 use agent::edge::Login;
+use config::broker::PlansFile;
 use config::cluster::{Host, IngressController};
 use config::platform::OffsiteBackups;
 use config::roles::Role;
@@ -19,6 +20,8 @@ use crate::model::stack::mutual_tls::{MutualTls, Stage};
 /// What is done in a step. Each phase executes its own.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
+    /// The host installs packages of its distribution.
+    Install(Packages),
     /// Items of the bundle go into the host's store.
     Send(Vec<String>),
     /// A component is brought up to date and started.
@@ -55,6 +58,14 @@ pub(crate) enum Action {
     Registry(RegistryChange),
     /// The host, which had this role, is made what it was before.
     Reset(Role),
+}
+
+/// The packages that one host lacks.
+#[derive(Clone, Debug)]
+pub(crate) struct Packages {
+    pub names: Vec<&'static str>,
+    /// Whether the host's later steps would fail without one of them.
+    pub is_required: bool,
 }
 
 /// The maintenance of one host.
@@ -143,6 +154,8 @@ pub(crate) enum PlatformChange {
         brokers: Vec<String>,
         /// Their public key.
         key: String,
+        /// The settings of the clusters, against which the host is checked.
+        catalog: Box<PlansFile>,
     },
     /// The broker revokes this account's service bindings.
     Unbind(String),

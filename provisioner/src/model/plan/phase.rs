@@ -9,6 +9,7 @@ use crate::model::render::{self, Context};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Inventory,
+    Packages,
     Bundle,
     NodeGuard,
     WireGuard,
@@ -45,6 +46,7 @@ impl Phase {
     /// The phases of a cluster's `apply`, in the order in which they run.
     pub(crate) const OF_CLUSTER: &[Self] = &[
         Self::Inventory,
+        Self::Packages,
         Self::Bundle,
         Self::NodeGuard,
         Self::WireGuard,
@@ -70,6 +72,7 @@ impl Phase {
     pub(crate) fn key(self) -> &'static str {
         match self {
             Self::Inventory => "record",
+            Self::Packages => "packages",
             Self::Bundle => "bundle",
             Self::NodeGuard => "guard",
             Self::WireGuard => "wireguard",
@@ -114,6 +117,7 @@ impl Phase {
             Self::Inventory => {
                 "record the cluster's identity on each host, and the host list on the masters"
             }
+            Self::Packages => "install the distribution's packages that the hosts lack",
             Self::Bundle => "upload binaries and images to the hosts",
             Self::NodeGuard => "allow new hosts in the existing node guards, then install theirs",
             Self::WireGuard => "encrypt the traffic between the hosts",
@@ -182,6 +186,7 @@ impl Phase {
             Self::Broker => &["broker"],
             Self::Backups => &["off-site backups"],
             Self::Inventory
+            | Self::Packages
             | Self::Bundle
             | Self::WireGuard
             | Self::Pki

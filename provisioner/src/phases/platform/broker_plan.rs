@@ -299,6 +299,7 @@ impl<'a> Planner<'a> {
                 target,
                 brokers,
                 key,
+                catalog: Box::new(self.platform().source.spec.catalog.value.clone()),
             },
         );
     }

@@ -2,14 +2,22 @@
 
 use agent::edge::{SNAPSHOT, Task};
 use anyhow::Result;
+use config::broker::PlansFile;
+use config::cluster::Host;
 
 use super::{Change, adoption, broker, pool, revocation};
 use crate::backup::platform as archive;
+use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::render::platform::{BROKER_UNIT, REGISTRY_ETCD_USER, ROUTER_UNIT, STORE_CONFIG};
 
-/// Runs [`Action::Platform`](crate::model::plan::Action::Platform).
-pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
+/// Runs [`Action::Platform`](crate::model::plan::Action::Platform). `prepare_pool_host` needs the planner, which depends on this module.
+pub(crate) fn run(
+    site: &Site<'_>,
+    host: &str,
+    change: &Change,
+    prepare_pool_host: fn(&Host, &PlansFile, &Environment<'_>) -> Result<()>,
+) -> Result<()> {
     const STATE: &str = "/var/lib/gatehouse/router";
     let fill_store =
         || archive::copy_registry(site, host, &format!("{SNAPSHOT}/registry"), STORE_CONFIG);
@@ -68,7 +76,10 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             target,
             brokers,
             key,
-        } => pool::enrol(site, brokers, target, key),
+            catalog,
+        } => pool::enrol(site, brokers, target, key, || {
+            prepare_pool_host(target, catalog, site.environment)
+        }),
         Change::RollOut { skip, is_restored } => broker::roll_out(site, host, skip, *is_restored),
     }
 }

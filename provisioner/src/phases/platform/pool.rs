@@ -279,6 +279,7 @@ pub(super) fn enrol(
     brokers: &[String],
     host: &Host,
     public_key: &str,
+    prepare: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     let connection = connect(site, host)
         .context("you must be able to log in to a new or reinstalled host once: fix that, or remove it from `pool` for now")?;
@@ -289,6 +290,7 @@ pub(super) fn enrol(
             untrusted::line(&owner.name)
         );
     }
+    prepare()?;
     trust(
         site,
         brokers,

@@ -21,6 +21,7 @@ use agent::layout;
 pub(super) use self::machine::MOST_SKEW_MS;
 pub(super) use self::machine::{machine, taken_ports};
 use super::Problem;
+use crate::model::plan::packages::PACKAGES;
 use crate::model::plan::{Action, Plan, Seen, Step, View, reserved};
 use crate::model::problem::Code;
 use crate::model::render;
@@ -38,7 +39,11 @@ pub(crate) fn setup_query(components: &[Component]) -> SetupQuery {
             .sysctls
             .extend(component.sysctls.iter().map(|it| it.0.to_owned()));
     }
-    query.programs = packages::PROGRAMS.map(|it| it.name.to_owned()).into();
+    query.programs = PACKAGES
+        .iter()
+        .filter_map(|it| it.program)
+        .map(str::to_owned)
+        .collect();
     query
 }
 
@@ -73,6 +78,7 @@ pub(crate) fn notices(view: &View<'_>) -> Vec<String> {
         let host = Host::new(view, seen, &plan);
         let mut note = |_, what| notices.push(format!("{}: {what}", seen.host.name));
         system::check(&host, &mut note);
+        packages::check(&host, &mut note);
         network::firewalls(&host, &mut note);
     }
     notices
@@ -88,10 +94,22 @@ pub(super) fn is_defective(
 ) -> bool {
     let mut is_defective = false;
     let mut wrong = |fatal: bool, _: String| is_defective |= fatal;
-    machine(seen, now_ms, &mut wrong);
-    taken_ports(view, seen, &mut wrong);
-    Host::new(view, seen, plan).check_installation(item_bytes, &mut wrong);
+    defects(view, seen, plan, now_ms, item_bytes, &mut wrong);
     is_defective
+}
+
+/// Runs the checks of a host that do not depend on the cluster's settings.
+pub(crate) fn defects(
+    view: &View<'_>,
+    seen: &Seen<'_>,
+    plan: &Plan,
+    now_ms: i64,
+    item_bytes: &dyn Fn(&str) -> u64,
+    wrong: &mut impl FnMut(bool, String),
+) {
+    machine(seen, now_ms, wrong);
+    taken_ports(view, seen, wrong);
+    Host::new(view, seen, plan).check_installation(item_bytes, wrong);
 }
 
 /// A host with its share of the plan.

@@ -51,7 +51,7 @@ impl Power {
             format!("--{option}=/proc/{own}/fd/{}", namespace.as_raw_fd())
         });
         let environment = [
-            "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/test-tools/bin",
             "HOME=/root",
             "LANG=C.UTF-8",
             "SYSTEMD_PAGER=",

@@ -22,19 +22,20 @@ pub struct Root {
 }
 
 impl Root {
-    /// The one below the folder that cargo builds in.
+    /// The one below the folder that cargo builds in: Debian 13, unless `GATEHOUSE_HOST_RELEASE` is `bookworm`.
     ///
     /// # Errors
     /// If `./x host-root` has not been run, or not since `tests/host/root.sh` was changed.
     pub fn get() -> Result<Self> {
         let hosts = program::build_folder()?.join("hosts");
-        let lock = File::open(hosts.join("lock")).with_context(|| {
+        let release = std::env::var("GATEHOUSE_HOST_RELEASE").unwrap_or("trixie".to_owned());
+        let lock = File::open(hosts.join(format!("{release}.lock"))).with_context(|| {
             let hosts = hosts.display();
             format!("no root of real hosts is made in {hosts}: run `./x host-root`")
         })?;
         lock.lock_shared()
             .context("wait for the root of real hosts")?;
-        let folder = hosts.join("root");
+        let folder = hosts.join(release);
         if !bears_marker(&folder) {
             bail!(
                 "{} is missing, or of another recipe than tests/host/root.sh: run `./x host-root`",

@@ -1,6 +1,7 @@
 //! Reads the host's distribution, and its services and settings that compete with a cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use config::net::IpRange;
 use config::pod_network::BRIDGE;
@@ -9,7 +10,7 @@ use super::super::run;
 use super::super::tree::Tree;
 use super::setup::{names, text};
 use crate::facts::{Condition, SysctlSetting, System};
-use crate::layout::FLANNEL_DEVICE;
+use crate::layout::{FLANNEL_DEVICE, PACKAGES_TRIED};
 
 /// The name, type and kind of each sort of device in the pod network.
 const POD_DEVICES: [[&str; 3]; 3] = [
@@ -34,6 +35,30 @@ pub(super) fn look(tree: &Tree, sysctls: &[String]) -> System {
             .and_then(|it| it.parse().ok()),
         ..read(tree, &units, sysctls)
     }
+}
+
+/// Reads both formats of sources.list(5).
+fn has_package_source(tree: &Tree) -> bool {
+    const PARTS: &str = "/etc/apt/sources.list.d";
+    let parts = names(tree, PARTS).filter(|it| it.ends_with(".list") || it.ends_with(".sources"));
+    let mut files = parts
+        .map(|it| format!("{PARTS}/{it}"))
+        .chain(["/etc/apt/sources.list".to_owned()]);
+    let is_source = |line: &str| {
+        let word = line.split([' ', '\t', ':']).next().unwrap_or_default();
+        word == "deb" || word.eq_ignore_ascii_case("URIs")
+    };
+    files.any(|file| lines(&text(tree, &file)).any(is_source))
+}
+
+fn has_tried_packages(tree: &Tree) -> bool {
+    const RETRY_AFTER: Duration = Duration::from_secs(3600);
+    let mark = tree
+        .at(PACKAGES_TRIED)
+        .ok()
+        .and_then(|it| it.metadata().ok());
+    let age = mark.and_then(|it| it.modified().ok()?.elapsed().ok());
+    age.is_some_and(|it| it < RETRY_AFTER)
 }
 
 /// `units` is the output of `systemctl show`.
@@ -61,6 +86,8 @@ fn read(tree: &Tree, units: &str, sysctls: &[String]) -> System {
             Condition::CloudInit,
             !property("cloud-final", "Job").is_empty(),
         ),
+        (Condition::NoPackageSource, !has_package_source(tree)),
+        (Condition::PackagesTried, has_tried_packages(tree)),
         (
             Condition::SwapAtBoot,
             lines(&text(tree, "/etc/fstab")).any(enables_swap),
@@ -236,7 +263,12 @@ mod tests {
         let units = format!(
             "Id=other.service\nJob=1\n\nId={enabled}.service\nUnitFileState=enabled\nJob=\n"
         );
-        read(&host(files).1, &units, &["net.ipv4.ip_forward".to_owned()])
+        let source = [("/etc/apt/sources.list", "deb http://mirror trixie main")];
+        read(
+            &host(&[&source, files].concat()).1,
+            &units,
+            &["net.ipv4.ip_forward".to_owned()],
+        )
     }
 
     #[test]
@@ -251,6 +283,10 @@ mod tests {
             ("cloud-final", &[selinux, flush], None),
             ("nftables", &[flush], Some(Condition::NftablesFlush)),
             ("nftables", &[], None),
+            ("", &[("/etc/apt/sources.list", "# deb a b\ndeb-src a b")], Some(Condition::NoPackageSource)),
+            ("", &[("/etc/apt/sources.list", ""), ("/etc/apt/sources.list.d/a.list.save", "deb a b")], Some(Condition::NoPackageSource)),
+            ("", &[("/etc/apt/sources.list", ""), ("/etc/apt/sources.list.d/a.sources", "Types: deb\nURIs: mirror+file:///a")], None),
+            ("", &[(PACKAGES_TRIED, "")], Some(Condition::PackagesTried)),
             ("ufw", &[("/etc/ufw/ufw.conf", "ENABLED=yes")], Some(Condition::Ufw)),
             ("ufw", &[("/etc/ufw/ufw.conf", "ENABLED=no")], None),
             ("NetworkManager", &[], Some(Condition::NetworkManager)),
@@ -266,7 +302,7 @@ mod tests {
             );
         }
         let booting = read(&host(&[]).1, "Id=cloud-final.service\nJob=97\n", &[]);
-        assert_eq!(booting.conditions, [Condition::CloudInit].into());
+        assert!(booting.conditions.contains(&Condition::CloudInit));
     }
 
     #[test]

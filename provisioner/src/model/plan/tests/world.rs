@@ -389,7 +389,7 @@ impl World {
         let host = step.host.as_str();
         let prepares = matches!(
             step.phase_id,
-            Phase::Inventory | Phase::Bundle | Phase::NodeGuard | Phase::Cleanup
+            Phase::Inventory | Phase::Packages | Phase::Bundle | Phase::NodeGuard | Phase::Cleanup
         );
         if !prepares {
             for guard in self
@@ -406,6 +406,13 @@ impl World {
             }
         }
         match &step.action {
+            Action::Install(_) => self
+                .hosts
+                .get_mut(host)
+                .unwrap()
+                .setup
+                .missing_programs
+                .clear(),
             Action::Send(items) => {
                 let hashes: Vec<_> = items.iter().map(|it| self.items[it].clone()).collect();
                 let facts = self.hosts.get_mut(host).unwrap();

@@ -1,82 +1,46 @@
-//! What the host's distribution has to provide.
-
-use config::cluster::ProxyMode;
+//! The packages that a host lacks, and that the plan does not install.
 
 use super::Host;
-
-/// A program that components run.
-pub(super) struct Program {
-    pub(super) name: &'static str,
-    package: &'static str,
-    /// The component that does not work without it.
-    user: &'static str,
-}
-
-/// flannel masquerades with iptables whichever mode kube-proxy has.
-#[rustfmt::skip]
-pub(super) const PROGRAMS: [Program; 5] = [
-    Program { name: "ip", package: "iproute2", user: "flannel" },
-    Program { name: "iptables", package: "iptables", user: "flannel" },
-    Program { name: "nft", package: "nftables", user: "kube-proxy" },
-    Program { name: "mount", package: "mount", user: "kubelet" },
-    Program { name: "mkfs.ext4", package: "e2fsprogs", user: "storage" },
-];
+use crate::model::plan::Action;
+use crate::model::plan::packages::{self, Need};
 
 pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
-    let (spec, setup) = (host.view.spec, &host.seen.facts.setup);
-    let is_nftables = spec.networks.proxy == ProxyMode::Nftables;
-    let install = |package: &str| match super::system::is_debian(host) {
-        true => format!("`apt-get install {package}`"),
-        false => format!("install the equivalent of Debian's package {package}"),
-    };
-    for Program {
-        name,
-        package,
-        user,
-    } in PROGRAMS
-    {
-        if !setup.missing_programs.contains(name)
-            || !host.has(user)
-            || (name == "nft" && !is_nftables)
-        {
-            continue;
-        }
-        // The file may switch a running kube-proxy to the mode that needs it.
-        let is_backend = name == if is_nftables { "nft" } else { "iptables" };
-        wrong(
-            host.installs(user) || (is_backend && host.starts("kube-proxy")),
-            format!(
-                "{name} is not installed, and {user} needs it: {}",
-                install(package)
-            ),
-        );
-    }
+    let missing = packages::missing(host.view, host.seen);
+    let names = Vec::from_iter(missing.iter().map(|(package, _)| package.name));
     let lacks_btrfs = host.seen.inventory().is_some_and(|it| !it.has_btrfs);
-    if lacks_btrfs && host.has("storage") && host.view.stack.supports_volume_snapshots {
-        let fix = install("btrfs-progs");
-        wrong(
-            false,
-            format!(
-                "it lacks Btrfs or its tools, so its volumes get no snapshots and each backup pauses their writes: {fix}"
-            ),
-        );
+    if lacks_btrfs
+        && !names.contains(&"btrfs-progs")
+        && host.has("storage")
+        && host.view.stack.supports_volume_snapshots
+    {
+        let what = "its kernel lacks Btrfs, so its volumes get no restore points and each backup pauses their writes: install the kernel's module btrfs";
+        wrong(false, what.to_owned());
     }
-    if !setup.lacks_ca_certificates {
+    let is_planned = host
+        .steps
+        .iter()
+        .any(|it| matches!(it.action, Action::Install(_)));
+    if missing.is_empty() || is_planned {
         return;
     }
-    let mut lacks = |fatal, effect: &str| {
-        let fix = install("ca-certificates");
-        wrong(
-            fatal,
-            format!("it has no CA certificates, so {effect}: {fix}"),
-        );
+    let is_fatal = missing.iter().any(|(_, need)| match need {
+        Need::None | Need::Feature => false,
+        Need::Install(component) => host.installs(component),
+        // The file may switch a running kube-proxy to the mode that needs it.
+        Need::ProxyBackend(component) => host.installs(component) || host.starts("kube-proxy"),
+    });
+    let purposes = missing
+        .iter()
+        .map(|(package, _)| format!("{} (for {})", package.name, package.purpose));
+    let purposes = Vec::from_iter(purposes).join(", ");
+    let command = packages::install_command(&names);
+    let remedy = match (
+        super::system::is_debian(host),
+        packages::has_mirror(host.seen),
+    ) {
+        (false, _) => format!("install the equivalent of Debian's {}", names.join(", ")),
+        (true, false) => format!("give apt a source, and run `{command}`"),
+        (true, true) => format!("run `{command}` there"),
     };
-    if host.has("registrar") && spec.registry.iter().all(|it| it.ca.is_none()) {
-        lacks(
-            host.installs("registrar"),
-            "it cannot verify the route registry",
-        );
-    } else if host.view.runs_pods(host.seen.role) && spec.image_pulls.ca.is_none() {
-        lacks(false, "it cannot pull images over HTTPS");
-    }
+    wrong(is_fatal, format!("it lacks {purposes}: {remedy}"));
 }

@@ -59,6 +59,7 @@ fn bare(spec: &ClusterSpec) -> Hosts {
         }
         setup.routes = Some(vec![route("0.0.0.0/0", "eth0")]);
         setup.available_memory_bytes = 2 << 30;
+        setup.system.conditions = [Condition::NoPackageSource].into();
     }
     hosts
 }
@@ -284,7 +285,67 @@ fn other_distributions_are_not_told_to_use_apt() {
     assert_one(
         &after(installed(&file()), "m1", change, true),
         false,
-        "equivalent of Debian's package iproute2",
+        "equivalent of Debian's iproute2",
+    );
+}
+
+/// The steps that install packages on a worker that lacks these programs, each with whether it must succeed, and the findings.
+fn with_mirror(
+    mut hosts: Hosts,
+    programs: &[&str],
+    was_tried: bool,
+) -> (Vec<(String, bool)>, Vec<(bool, String)>) {
+    let setup = &mut hosts.get_mut("w1").unwrap().setup;
+    setup.missing_programs = programs.iter().map(|it| (*it).to_owned()).collect();
+    setup.system.conditions = was_tried
+        .then_some(Condition::PackagesTried)
+        .into_iter()
+        .collect();
+    let steps = with_view(&file(), &hosts, |view| planner::plan(view).steps);
+    let installations = steps.into_iter().filter_map(|step| match step.action {
+        Action::Install(packages) => Some((step.what, packages.is_required)),
+        _ => None,
+    });
+    (installations.collect(), found(&file(), &hosts, true))
+}
+
+#[test]
+fn a_host_with_a_mirror_gets_its_packages_in_one_step() {
+    let step = |what: &str, is_required| (vec![(what.to_owned(), is_required)], Vec::new());
+    assert_eq!(
+        with_mirror(bare(&file()), &["mkfs.btrfs", "socat"], false),
+        step("install btrfs-progs with apt", false)
+    );
+    assert_eq!(
+        with_mirror(bare(&file()), &["mkfs.btrfs", "ip"], true),
+        step("install iproute2, btrfs-progs with apt", true)
+    );
+    assert_eq!(
+        with_mirror(installed(&file()), &["ip"], false),
+        step("install iproute2 with apt", false)
+    );
+}
+
+#[test]
+fn an_optional_package_that_apt_could_not_install_is_a_warning_and_no_step() {
+    let (steps, findings) = with_mirror(bare(&file()), &["mkfs.btrfs"], true);
+    assert_eq!(steps, []);
+    assert_one(
+        &findings,
+        false,
+        "run `apt-get update && apt-get install btrfs-progs`",
+    );
+}
+
+#[test]
+fn a_host_without_a_mirror_gets_one_command() {
+    let change: Change =
+        |it| it.setup.missing_programs = ["mkfs.btrfs".into(), "nft".into(), "ip".into()].into();
+    let findings = after(bare(&file()), "w1", change, true);
+    assert_one(
+        &findings,
+        true,
+        "apt-get install iproute2 nftables btrfs-progs`",
     );
 }
 

@@ -186,6 +186,7 @@ impl World {
                 target,
                 brokers,
                 key,
+                ..
             } => {
                 self.pool_keys.insert(key.clone());
                 for broker in brokers {
