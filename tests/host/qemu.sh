@@ -2,7 +2,7 @@
 # The Debian of hosts that have a kernel of their own (tests/src/hosts/real_host/qemu.rs); read by ./x.
 set -eu
 
-# Makes it unless it is there already: the root of real hosts, with what Debian's cloud images boot. A copy of both recipes marks it.
+# Makes it unless it is there already: stock Debian 12, whose kernel is the oldest supported one. A copy of both recipes marks it.
 qemu_root() (
     hosts=$target/hosts
     recipe=$hosts/qemu-recipe
@@ -10,5 +10,5 @@ qemu_root() (
     cat "$root/tests/host/root.sh" "$root/tests/host/qemu.sh" >"$recipe" || return
     if cmp -s "$recipe" "$hosts/qemu/gatehouse-host-root"; then return; fi
     rm -rf --one-file-system "$hosts/qemu"
-    make_host_root "$hosts/qemu" trixie linux-image-cloud-amd64
+    make_host_root "$hosts/qemu" bookworm linux-image-cloud-amd64
 )

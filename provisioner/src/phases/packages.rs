@@ -3,11 +3,13 @@
 //! A package that only a feature needs must not stop a run on a host whose mirror is unreachable. Its step therefore succeeds in any
 //! case, and leaves a mark on the host. While that mark is fresh, the step is not planned again, and preflight warns instead.
 
+use std::time::Duration;
+
 use agent::facts::Condition;
 use agent::layout::PACKAGES_TRIED;
 use anyhow::{Result, bail};
 
-use super::{Phase, transient_unit};
+use super::{Phase, record, transient_unit};
 use crate::host::site::Site;
 use crate::model::plan::action::Packages;
 use crate::model::plan::packages::{self, Need};
@@ -16,7 +18,10 @@ use crate::model::render;
 use crate::model::target::Remedy;
 
 const UNIT: &str = "gatehouse-packages.service";
-const TIMEOUT_SECONDS: u64 = 900;
+/// A new host may be installing its security updates.
+const NEW_HOST_TIMEOUT: Duration = Duration::from_secs(900);
+/// A tenant can make apt hang on its worker, and must not hold up a rollout with that.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// `$0` is the mark, and the arguments are the packages.
 ///
@@ -57,7 +62,15 @@ fn step(phase: Phase, view: &View<'_>, seen: &Seen<'_>) -> Option<Step> {
     let reasons = missing
         .iter()
         .map(|(package, _)| format!("the host needs {} for {}", package.name, package.purpose));
-    let action = Action::Install(Packages { names, is_required });
+    let timeout = match record::is_member(view, &seen.host.name) {
+        true => MEMBER_TIMEOUT,
+        false => NEW_HOST_TIMEOUT,
+    };
+    let action = Action::Install(Packages {
+        names,
+        is_required,
+        timeout,
+    });
     Some(Step {
         reasons: reasons.collect(),
         ..Step::new(phase, &seen.host.name, what, "", action)
@@ -78,7 +91,8 @@ pub(crate) fn run(site: &Site<'_>, host: &str, packages: &Packages) -> Result<()
             .chain(packages.names.iter().copied())
             .map(str::to_owned),
     );
-    let Err(log) = transient_unit::run(site, host, UNIT, &command, TIMEOUT_SECONDS)? else {
+    let Err(log) = transient_unit::run(site, host, UNIT, &command, packages.timeout.as_secs())?
+    else {
         return Ok(());
     };
     let failure = format!("apt cannot install {}", packages.names.join(", "));

@@ -321,6 +321,16 @@ impl RealHost {
             .map(drop)
     }
 
+    /// Installs packages from its mirror, as its administrator would.
+    ///
+    /// # Errors
+    /// If apt fails.
+    pub fn install(&self, packages: &[&str]) -> Result<()> {
+        let script = r#"dpkg -s "$@" >/dev/null || { apt-get -qq update && apt-get -qq -y --no-install-recommends install "$@"; }"#;
+        self.succeed(&[&["sh", "-c", script, "sh"], packages].concat())
+            .map(drop)
+    }
+
     /// What a unit logged during the last boot.
     ///
     /// # Errors

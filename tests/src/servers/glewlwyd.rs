@@ -211,9 +211,10 @@ impl Glewlwyd {
                 json!({"username": "admin", "password": "password"}),
             )
         })?;
-        let key = rcgen::KeyPair::generate()?;
+        let key =
+            rcgen::KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, rcgen::RsaKeySize::_2048)?;
         let parameters = json!({
-            "iss": self.issuer(), "jwt-type": "ecdsa", "jwt-key-size": "256", "key": key.serialize_pem(), "cert": key.public_key_pem(), "jwks-show": true,
+            "iss": self.issuer(), "jwt-type": "rsa", "jwt-key-size": "256", "key": key.serialize_pem(), "cert": key.public_key_pem(), "jwks-show": true,
             "access-token-duration": 3600, "refresh-token-duration": 3600, "code-duration": 600,
             "allow-non-oidc": true, "auth-type-code-enabled": true, "auth-type-password-enabled": true, "email-claim": "mandatory",
             "auth-type-refresh-enabled": true, "refresh-token-one-use": "always", "pkce-allowed": true,

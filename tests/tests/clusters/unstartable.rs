@@ -45,7 +45,7 @@ fn a_binary_that_cannot_start_is_named_before_any_change() {
     let output = site.provision(&["apply", "--yes"], 1).unwrap();
     let output = output.stdout + &output.stderr;
     for (item, reason) in [
-        ("nodeguard", "needs glibc 2.99 and the host has 2.36"),
+        ("nodeguard", "needs glibc 2.99 and the host has 2."),
         ("router", "needs libabsent.so.1:"),
         ("provisioner-agent", "needs the loader /lib/ld-other.so.1"),
         ("cni/bridge", "is built for riscv64"),

@@ -107,6 +107,8 @@ fn an_image_of_ours_runs_under_containerd_and_under_docker() {
     })
     .unwrap();
 
+    // Debian's dockerd is linked with it.
+    host.install(&["libdevmapper1.02.1"]).unwrap();
     host.succeed(&["systemctl", "start", "docker"]).unwrap();
     host.succeed(&["docker", "load", "--input", "/root/web.tar"])
         .unwrap();

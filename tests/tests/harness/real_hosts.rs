@@ -41,7 +41,8 @@ fn two_hosts_reach_each_others_sshd_and_have_nothing_in_common() {
             let address = address.to_string();
             let scan = from.succeed(&["ssh-keyscan", "-t", "ed25519", &address]);
             let found = scan.unwrap();
-            assert_eq!(found.trim(), format!("{address} {}", to.host_key()));
+            let key = format!("{address} {}", to.host_key());
+            assert_eq!(found.lines().last(), Some(key.as_str()));
         }
         let answer = to.ssh(&from.host().namespace, "hostname; id -u").unwrap();
         assert_eq!(

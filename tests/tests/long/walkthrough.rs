@@ -157,6 +157,10 @@ fn breaking_the_lock_stops_its_holder(site: &Site) {
 /// All of it, with this container runtime. A log that somebody follows is silent for at least `silence`.
 pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     let site = Site::start("single", &["m1"], bundle.folder()).unwrap();
+    if runtime == "docker" {
+        // Debian's dockerd is linked with it.
+        site.host("m1").install(&["libdevmapper1.02.1"]).unwrap();
+    }
     let plan = ClusterPlan {
         name: "solo",
         masters: 1,

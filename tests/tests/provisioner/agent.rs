@@ -172,6 +172,8 @@ fn a_reset_leaves_files_and_rules_as_they_were() {
     let root = Root::get().unwrap();
     let mut host = RealHost::new(&root, network.host("worker-1").unwrap()).unwrap();
     host.boot().unwrap();
+    // Without nft, a reset leaves the empty tables that iptables has created.
+    host.install(&["nftables"]).unwrap();
     host.write("/etc/app/app.conf", b"the operator's", 0o640)
         .unwrap();
     // One of the tables is there already, with a rule that looks like the cluster's.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use agent::component::Component;
 use agent::edge::Login;
@@ -66,6 +67,7 @@ pub(crate) struct Packages {
     pub names: Vec<&'static str>,
     /// Whether the host's later steps would fail without one of them.
     pub is_required: bool,
+    pub timeout: Duration,
 }
 
 /// The maintenance of one host.

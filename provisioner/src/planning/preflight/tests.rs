@@ -59,7 +59,8 @@ pub(super) fn with_view<T>(
     facts: &BTreeMap<String, Facts>,
     look: impl FnOnce(&View<'_>) -> T,
 ) -> T {
-    let stack = Stack::choose(spec, &BTreeMap::new()).unwrap();
+    let restic = BTreeMap::from([("restic".to_owned(), "0.18.1".to_owned())]);
+    let stack = Stack::choose(spec, &restic).unwrap();
     let images = BTreeMap::new();
     look(&View::new(spec, &stack, &images, facts, BTreeMap::new(), 0))
 }

@@ -20,6 +20,10 @@ impl Site {
             serde_json::from_reader(bundle::open_item(&self.bundle, "bundle.json")?)?;
         let releases = self.home.join("releases");
         self.program = Some(binaries.join("provisioner"));
+        // Released provisioners install no packages, and their manuals ask for this one.
+        self.hosts
+            .iter()
+            .try_for_each(|host| host.install(&["btrfs-progs"]))?;
         let banner = self.provision(&["--version"], 0)?.stdout;
         let own_version = banner
             .split_whitespace()

@@ -22,7 +22,7 @@ impl Site {
             find $roots -xdev \( -path /run/gatehouse/kernel -o -path /var/log -o -path /var/tmp -o -path /tmp -o -path '/run/systemd/*' \
                 -o -path /run/user -o -path /run/log -o -path /run/udev -o -path /run/utmp -o -path /var/lib/systemd \
                 -o -path /run/blkid -o -path /run/sshd.pid -o -path /run/motd.dynamic -o -path /run/xtables.lock \
-                -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l\n' \
+                -o -path /opt/test-tools -o -path /usr/share -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l\n' \
                 -type f -exec sha256sum {} +
             nft list ruleset
             iptables-legacy-save 2>/dev/null | grep -v '^[#:]' || :
@@ -39,6 +39,8 @@ impl Site {
             path.starts_with("/var/lib/") && path.matches('/').count() == 3
         };
         let host = self.host(host);
+        // A reset keeps the packages that a cluster has installed.
+        host.install(&["btrfs-progs", "nftables"])?;
         // Its route comes a second or two after the link is up, with the end of duplicate address detection.
         wait::until_true("the host's link-local address", || {
             let routes = host.succeed(&["ip", "-6", "route", "show", "table", "local"]);

@@ -289,12 +289,15 @@ fn other_distributions_are_not_told_to_use_apt() {
     );
 }
 
-/// The steps that install packages on a worker that lacks these programs, each with whether it must succeed, and the findings.
+/// The steps that install packages, each with whether it must succeed.
+type Installations = Vec<(String, bool)>;
+
+/// Those of a worker that lacks these programs, and the findings.
 fn with_mirror(
     mut hosts: Hosts,
     programs: &[&str],
     was_tried: bool,
-) -> (Vec<(String, bool)>, Vec<(bool, String)>) {
+) -> (Installations, Vec<(bool, String)>) {
     let setup = &mut hosts.get_mut("w1").unwrap().setup;
     setup.missing_programs = programs.iter().map(|it| (*it).to_owned()).collect();
     setup.system.conditions = was_tried
