@@ -3,9 +3,12 @@ zone: k8s.example.org     # clusters are at api-NAME.ZONE, the broker at broker.
 edge:                     # one host, or three for high availability
   - {name: edge-1, address: 10.0.0.11}
 
+dns:                      # the edge hosts serve the zone; open UDP and TCP port 53 in your own firewall
+  serve: true
+  # public_addresses: {edge-1: [203.0.113.11]}  # if clients reach a host at another address
+
 acme:                     # by using a CA you accept its terms of service
   directory: https://acme-v02.api.letsencrypt.org/directory
-  dns: {command: [./dns-hook]}  # your script that sets TXT records; the edge hosts get a copy
 
 router:
   https: {http3: true}    # open UDP port 443 in your own firewall too

@@ -1,6 +1,7 @@
 //! `platform.yaml`: the edge hosts, and the settings from which the files of their routers and their broker are generated.
 
 mod backups;
+mod dns;
 mod listeners;
 pub mod secrets_serial;
 mod section;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 pub use self::backups::OffsiteBackups;
+pub use self::dns::PlatformDns;
 use self::section::SectionKind;
 pub use self::section::{FILES, Section, Upload};
 use crate::broker::login::groups;
@@ -38,6 +40,8 @@ pub struct PlatformSpec {
     pub bundle: PathBuf,
     /// Where scheduled backups go.
     pub backups: Option<Section<OffsiteBackups>>,
+    /// Whether and how the edge hosts serve the zone.
+    pub dns: Option<PlatformDns>,
     /// `acme` of `router.yaml`.
     pub acme: Option<Section<AcmeConfig>>,
     /// The other fields of `router.yaml`.
@@ -129,9 +133,14 @@ impl Mapping for PlatformSpec {
             mapping::<SshDefaults>(),
             json!({}),
         );
+        let served = f.optional(
+            "dns",
+            "The edge hosts as the zone's name servers. Default: you publish the address records yourself.",
+            mapping::<PlatformDns>(),
+        );
         let acme = f.optional(
             "acme",
-            "`acme` of router.yaml. With `dns`, the routers obtain the certificate for *.ZONE.",
+            "`acme` of router.yaml. With `dns.serve` or `acme.dns.command`, the routers obtain the certificate for *.ZONE.",
             SectionKind::<AcmeConfig>::new("router", json!({"encryption_key": "key"})),
         );
         let dns = json!({"zone": zone.as_ref().map_or("example.org", |it| it.as_str())});
@@ -240,14 +249,16 @@ impl Mapping for PlatformSpec {
                 InvalidValue::new("exactly one of `pool` and `provider` is required"),
             );
         }
-        if let (Some(acme), Some(router)) = (&acme, &router)
-            && acme.iter().all(|it| it.value.dns.is_none())
+        if let (Some(acme), Some(router), Some(served)) = (&acme, &router, &served)
+            && acme
+                .iter()
+                .all(|it| it.value.dns.is_none() && served.iter().all(|dns| !dns.serve))
             && router.value.certificates.is_none()
         {
             f.refuse(
                 "acme",
                 InvalidValue::new("nothing provides the wildcard certificate")
-                    .help("set `acme.dns.command`, or `router.certificates`"),
+                    .help("set `acme` with `dns.serve` or `acme.dns.command`, or set `router.certificates`"),
             );
         }
         if firewall
@@ -300,6 +311,7 @@ impl Mapping for PlatformSpec {
             routers,
             bundle: bundle?.unwrap_or_else(|| catalog.value.latest().bundle.clone()),
             backups: backups?,
+            dns: served?,
             acme: acme?,
             router: router?,
             broker: broker?,
@@ -311,6 +323,7 @@ impl Mapping for PlatformSpec {
             deny: deny?,
             document: f.to_json(),
         };
+        self::dns::check(f, &spec);
         listeners::check(f, &spec);
         listeners::warn_of_exposed_services(f, &spec);
         if let Some(reason) = spec.broker.value.backups.quota_warning(&spec.catalog.value) {

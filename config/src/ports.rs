@@ -47,6 +47,8 @@ pub const TCP_RELAY: u16 = 10272;
 
 /// The port of an SSH server, unless `ssh.port` or the host reports another.
 pub const SSH: u16 = 22;
+/// The name server of an edge host, for UDP and TCP.
+pub const DNS: u16 = 53;
 /// The route registry's API on a platform's hosts.
 pub const REGISTRY: u16 = 8444;
 /// The broker's API on a platform's hosts.

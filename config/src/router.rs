@@ -2,6 +2,7 @@
 
 mod acme;
 mod cdn;
+mod dns;
 mod error_page;
 mod fields;
 mod registry;
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 pub use acme::{AcmeConfig, AcmeDns, AcmeFallback, AcmeLimits, ChallengeKind, ExternalAccount};
 pub use cdn::TrustedCdn;
+pub(crate) use dns::TTL_RANGE;
+pub use dns::{ServedZone, ZoneRouter, is_in_zone};
 pub use error_page::ErrorPage;
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
 pub(crate) use registry::{StoreKind, StoreUser};
@@ -44,6 +47,8 @@ pub struct RouterConfig {
     pub certificates: Option<Certificates>,
     /// Automatic certificates.
     pub acme: Option<AcmeConfig>,
+    /// The zone that the routers serve as its name servers.
+    pub dns: Option<ServedZone>,
     /// Route files: paths, or folders whose `*.yaml` and `*.yml` are all read.
     pub routes: Vec<PathBuf>,
     /// Peers whose `X-Forwarded-*` and `Forwarded` are kept and appended to. Empty by default.

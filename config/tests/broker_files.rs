@@ -96,13 +96,16 @@ fn a_platform_file_is_checked_by_the_parsers_of_the_files_that_it_becomes() {
         ("https: {http3: true}", "acme: {email: a@example.org}", "email", "`acme` is generated"),
         ("catalog:", "broker: {backups: {keeps: 2}}\ncatalog:", "broker:", "unknown field"),
         ("catalog:", "catalog:\n  cluster: {dns: {zone: a.example}}", "cluster:", "`zone` is generated"),
-        ("dns: {command: [./dns-hook]}", "", "directory:", "wildcard certificate"),
+        ("serve: true", "serve: false", "directory:", "wildcard certificate"),
+        ("  directory:", "  dns: {names: [example.com]}\n  directory:", "names:", "do not serve the zone of example.com"),
+        ("# public_addresses: {edge-1", "public_addresses: {edge-9", "serve:", "is not an edge host"),
+        ("# public_addresses: {edge-1: [203.0.113.11]}", "public_addresses: {edge-1: [0.0.0.0]}", "serve:", "no client can reach"),
     ]);
 }
 
 #[test]
 fn edge_hosts_get_the_files_that_a_platform_file_names() {
-    let text = PLATFORM.replace("[./dns-hook]", "[hooks/dns, ./token, a/b]")
+    let text = PLATFORM.replace("  directory:", "  dns: {command: [hooks/dns, ./token, a/b]}\n  directory:")
         .replace("catalog:", "catalog:\n  cluster: {image_pulls: {ca: ../ca.pem}, maintenance: {command: [./patch]}}");
     let spec = PlatformSpec::parse(&text, Path::new("/site/platform.yaml")).unwrap();
     let uploads = Vec::from_iter(spec.uploads());
@@ -135,7 +138,7 @@ fn platform_errors(router: &str, more: &str) -> String {
 #[test]
 fn the_router_cannot_publish_the_port_of_another_service() {
     for port in [
-        22, 80, 443, 2379, 2380, 8443, 8444, 8445, 8446, 9180, 9190, 9445, 10250, 31390,
+        22, 53, 80, 443, 2379, 2380, 8443, 8444, 8445, 8446, 9180, 9190, 9445, 10250, 31390,
     ] {
         for router in [
             format!("tcp: {{ports: [5000, {port}]}}"),
@@ -154,7 +157,7 @@ fn the_router_cannot_publish_the_port_of_another_service() {
     }
     assert_eq!(platform_errors("readiness: 0.0.0.0:10256", ""), "");
     assert_eq!(
-        platform_errors("tcp: {ports: [21, 23-79, 2222, 8447]}", ""),
+        platform_errors("tcp: {ports: [21, 23-52, 54-79, 2222, 8447]}", ""),
         ""
     );
 }

@@ -124,7 +124,7 @@ surprise: true
 /etc/gatehouse/router.yaml:10:15: certificates: missing field `directory`; directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one subdirectory per certificate as written by certbot, acme.sh and Kubernetes
 /etc/gatehouse/router.yaml:11:21: timeouts.connect: `3` is not a duration: a number needs a unit; write `3s` or `3m`
 /etc/gatehouse/router.yaml:12:23: limits.head_fields: must be from 1 to 256, found 257
-/etc/gatehouse/router.yaml:13:1: unknown field `surprise`; expected one of: `http`, `https`, `postgres`, `tcp`, `acme`, `certificates`, `routes`, `trusted_proxies`, `trusted_cdns`, `error_pages`, `proxy_protocol`, `name_servers`, `workers`, `admin`, `readiness`, `timeouts`, …";
+/etc/gatehouse/router.yaml:13:1: unknown field `surprise`; expected one of: `http`, `https`, `postgres`, `tcp`, `acme`, `dns`, `certificates`, `routes`, `trusted_proxies`, `trusted_cdns`, `error_pages`, `proxy_protocol`, `name_servers`, `workers`, `admin`, `readiness`, …";
     assert_eq!(errors.to_string(), expected);
 }
 

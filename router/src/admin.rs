@@ -78,6 +78,11 @@ impl Admin {
         answer(status, TEXT, format!("{status}\n"))
     }
 
+    /// Whether DNS should send clients here. A router at its connection limit stays, because the others would get its load.
+    pub fn should_get_clients(&self) -> bool {
+        !self.control.is_draining() && self.ready("exclude=connections").status() == StatusCode::OK
+    }
+
     /// Routes that were known before are as good as new ones; none at all would be 404 for everybody,
     /// where another router may know better. One tenant's broken file takes no router off the air, but
     /// it is told of.

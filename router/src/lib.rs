@@ -30,6 +30,7 @@
 //! | [`start`] | Starts, upgrades and stops the process. |
 //! | [`control`] | Builds snapshots from the files and the registry, and publishes them to the workers. |
 //! | [`acme`] | Orders and renews certificates. |
+//! | `name_server` | Serves the routers' DNS zone. |
 //! | [`admin`] | Serves the metrics and the status page. |
 //! | [`explain`] | Reports what the request path would do with a URL. |
 //!
@@ -64,6 +65,7 @@ pub(crate) mod forward;
 pub mod acme;
 pub mod explain;
 pub mod listen;
+pub(crate) mod name_server;
 
 pub mod admin;
 

@@ -9,3 +9,4 @@ mod counters;
 pub mod logging;
 mod lossy;
 pub mod metrics;
+pub mod name_server;

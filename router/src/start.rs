@@ -4,6 +4,7 @@
 //! thread "worker-N"   one for each core: clients' connections and everything on them
 //! thread "control"    signals, changed files, the admin page, checks of endpoints
 //! thread "acme"       automatic certificates, if configured
+//! thread "dns"        the name server, if configured
 //! thread "registry"   and its others: see `registry`
 //! ```
 
@@ -43,6 +44,7 @@ use crate::admin::Admin;
 use crate::control::watch::watch;
 use crate::control::{Control, drop_superseded, look_for_uncovered, refresh_names};
 use crate::listen::{Neighbours, fit_to_host, skip_proxy_header};
+use crate::name_server::{self, NameServer};
 use crate::observe::logging::{Logs, Output};
 use crate::observe::metrics::Metrics;
 use crate::upstream::health;
@@ -154,6 +156,24 @@ fn serve(
             RegistryApi::start(section, routes, &control, &metrics, &listeners).map(Arc::new)
         });
     let api = api.transpose()?;
+    let admin = Admin {
+        control: Arc::clone(&control),
+        metrics: Arc::clone(&metrics),
+        routes,
+        history: Arc::default(),
+    };
+    let name_server = config.dns.as_ref().map(|zone| {
+        let admin = admin.clone();
+        let part = vital.part("the name server");
+        name_server::start(
+            zone,
+            &control,
+            &metrics,
+            move || admin.should_get_clients(),
+            move || part.finish(),
+        )
+    });
+    let name_server = name_server.transpose()?;
     if let Some(predecessor) = &predecessor {
         predecessor.inherit_usage(&control);
     }
@@ -175,12 +195,6 @@ fn serve(
         admin = config.admin.map(tracing::field::display),
         "started"
     );
-    let admin = Admin {
-        control: Arc::clone(&control),
-        metrics: Arc::clone(&metrics),
-        routes,
-        history: Arc::default(),
-    };
     let checked = vital.part("endpoint health checks");
     let checking = async move {
         let _checked = checked;
@@ -211,7 +225,17 @@ fn serve(
     // Ends with the process: it holds nothing that has to be put away.
     std::thread::Builder::new()
         .name("control".to_owned())
-        .spawn(move || control_thread(control, pages, admin, access_log, checking, acme, ending))
+        .spawn(move || {
+            control_thread(
+                control,
+                pages,
+                admin,
+                access_log,
+                checking,
+                (acme, name_server),
+                ending,
+            )
+        })
         .context("cannot start the control thread")?;
     workers.join().context("a worker failed")?;
     if let Some(api) = api {
@@ -243,7 +267,7 @@ fn control_thread(
     admin: Admin,
     access_log: Output,
     checking: impl Future<Output = ()> + Send + 'static,
-    acme: Option<acme::Orders>,
+    until_replaced: (Option<acme::Orders>, Option<NameServer>),
     mut ending: Ending,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -260,7 +284,7 @@ fn control_thread(
         // Work that the new process takes over in an upgrade. The rest continues during the drain.
         let mut active = JoinSet::new();
         active.spawn(async move {
-            let _orders = acme;
+            let _running = until_replaced;
             pending().await
         });
         // Before readiness is told: from then on somebody may send it, and it kills by default.

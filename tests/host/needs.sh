@@ -49,8 +49,9 @@ packages_for() {
                 'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
             keycloak) echo 'curl:curl openjdk-17-jre-headless:java' ;;
             postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
+            public-dns) echo 'knot:knotd unbound:unbound bind9-dnsutils:dig' ;;
             sshd) echo 'openssh-client:ssh libwrap0:/usr/lib/*/libwrap.so.0' ;;
-            edge) echo "$NEEDS_EDGE faketime:faketime" ;;
+            edge) echo "$NEEDS_EDGE faketime:faketime bind9-dnsutils:dig" ;;
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
             hosts | libvirt) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
@@ -59,7 +60,7 @@ packages_for() {
             benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD" ;;
             *-release) echo git:git ;;
             debs) echo "$NEEDS_PACKAGES" ;;
-            schemathesis | checkov) echo 'python3-venv:/usr/lib/python3*/ensurepip/__main__.py' ;;
+            schemathesis | checkov | lexicon) echo 'python3-venv:/usr/lib/python3*/ensurepip/__main__.py' ;;
             *:*) echo "$need" ;;
         esac
     done
@@ -86,7 +87,7 @@ download() {
             benches) unpack_peers_once ;;
             gateway) fetch_gateway ;;
             kubernetes*) fetch_kubernetes "$need" ;;
-            schemathesis | checkov) python_tool "$need" ;;
+            schemathesis | checkov | lexicon) python_tool "$need" ;;
         esac || return
     done
 }

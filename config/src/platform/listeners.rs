@@ -116,6 +116,15 @@ pub(super) fn check(f: &mut Fields<'_>, spec: &PlatformSpec) {
             );
         }
     }
+    if spec.served_dns().is_some() {
+        let condition = "the edge hosts use for their name server".to_owned();
+        refuse(
+            spec.field_that_listens_on(ports::DNS),
+            ports::DNS,
+            condition,
+            USE_ANOTHER_PORT,
+        );
+    }
     for isolated in ports::of(Role::Single) {
         let field = spec.field_that_publishes(isolated.port);
         let condition = format!(

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{RegistryConfig, RegistryStore, RouterConfig};
+use super::{RegistryConfig, RegistryStore, RouterConfig, is_in_zone};
 use crate::error::{InvalidValue, quoted};
+use crate::net::HostName;
 use crate::net::kinds::duration;
 use crate::net::url::https_url_with_path;
 use crate::reader::kinds::{
@@ -55,7 +56,8 @@ declare_mapping! {
             let by_dns = challenges
                 .iter()
                 .find(|it| it.value == ChallengeKind::Dns01);
-            if let (Some(item), Some(None)) = (by_dns, &dns) {
+            let lacks_hook = dns.as_ref().is_some_and(|dns| dns.iter().all(|it| it.command.is_none()));
+            if let Some(item) = by_dns.filter(|_| lacks_hook) {
                 f.refuse_item(
                     item,
                     InvalidValue::new("dns-01 requires `acme.dns.command`"),
@@ -107,8 +109,8 @@ declare_mapping! {
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct AcmeDns {
         /// The hook: an absolute path and arguments, run without a shell. The router appends `present` or `cleanup`, the name
-        /// of the TXT record, and its value.
-        pub command: Vec<String> = required(list(text("an argument", None, |value| Ok(value.to_owned()))).of_length(1..=64)),
+        /// of the TXT record, and its value. Records in a zone that the routers serve need no hook.
+        pub command: Option<Vec<String>> = optional(list(text("an argument", None, |value| Ok(value.to_owned()))).of_length(1..=64)),
         /// Names and wildcards (*.example.org) that get a certificate by DNS-01, with or without a route.
         pub names: Vec<HostMatch> =
             defaulted(list(placed(text("a name or wildcard", None, certificate_name))).of_length(0..=100), json!([])) => values(names?),
@@ -116,7 +118,7 @@ declare_mapping! {
         pub timeout: Duration = defaulted(duration().within(Duration::from_secs(1), Duration::from_secs(3600)), json!("5m")),
     }
     check(f) {
-        if let Some(command) = &command
+        if let Some(Some(command)) = &command
             && !command[0].starts_with('/')
         {
             let message = format!("{} is not an absolute path", quoted(&command[0]));
@@ -165,6 +167,20 @@ impl AcmeConfig {
     #[must_use]
     pub fn provides_for(&self, rule: &HostMatch) -> bool {
         matches!(rule, HostMatch::Exact(_)) || self.dns_covers(rule)
+    }
+
+    /// The reason why one of `dns.names` could not be validated, if the routers serve only this zone.
+    pub(crate) fn missing_hook(&self, served: Option<&HostName>) -> Option<InvalidValue> {
+        let dns = self.dns.as_ref().filter(|dns| dns.command.is_none())?;
+        let is_outside =
+            |name: &&HostMatch| served.is_none_or(|zone| !is_in_zone(&name.to_string(), zone));
+        let condition = match dns.names.iter().find(is_outside) {
+            Some(name) => format!("the routers do not serve the zone of {name}"),
+            None if served.is_none() => "the routers serve no zone".to_owned(),
+            None => return None,
+        };
+        let reason = InvalidValue::new(format!("`acme.dns.command` is missing, and {condition}"));
+        Some(reason.help("name a hook there, or let the routers serve the zone with `dns`"))
     }
 
     /// Rejects what does not fit the other sections of the file.

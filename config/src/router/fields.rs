@@ -10,8 +10,8 @@ use serde_json::json;
 use super::acme::AcmeConfig;
 use super::registry::ReadRegistry;
 use super::{
-    ErrorPage, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, TcpPorts,
-    Timeouts, TlsVersion, Tracing, TrustedCdn,
+    ErrorPage, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, ServedZone,
+    TcpPorts, Timeouts, TlsVersion, Tracing, TrustedCdn,
 };
 use crate::error::{InvalidValue, quoted};
 use crate::limits::{TenantLimits, body_size};
@@ -62,6 +62,11 @@ impl Mapping for RouterConfig {
             "acme",
             "Automatic certificates from an ACME CA, for routes that no certificate file covers.",
             mapping::<AcmeConfig>(),
+        );
+        let dns = f.optional(
+            "dns",
+            "A zone that the routers serve as its authoritative name servers. Default: none.",
+            mapping::<ServedZone>(),
         );
         let certificates = f.required_if(
             matches!(acme, Some(None)),
@@ -184,6 +189,17 @@ impl Mapping for RouterConfig {
             let registry = registry.as_ref().map(|read| &read.config);
             acme.check_beside(f, !http.addresses.is_empty(), registry);
         }
+        if let (Some(Some(acme)), Some(dns)) = (&acme, &dns)
+            && let Some(reason) = acme.missing_hook(dns.as_ref().map(|it| &it.zone))
+        {
+            f.refuse("acme", reason);
+        }
+        if let (Some(Some(dns)), Some(tcp)) = (&dns, &tcp)
+            && let Some(address) = dns.addresses.iter().find(|it| tcp.contains(it.port()))
+        {
+            let message = format!("port {} is also in `tcp`", address.port());
+            f.refuse("dns", InvalidValue::new(message).help("remove it there"));
+        }
         if let Some(routes) = &routes {
             refuse_twice(f, routes, "this path", Clone::clone);
         }
@@ -229,6 +245,7 @@ impl Mapping for RouterConfig {
             tcp: tcp?,
             certificates: certificates?,
             acme: acme?,
+            dns: dns?,
             routes: values(routes?),
             trusted_proxies: values(trusted_proxies?),
             trusted_cdns: trusted_cdns?,

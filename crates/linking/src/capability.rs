@@ -44,6 +44,8 @@ pub enum Capability {
     DenyList,
     /// The broker has the settings `oidc.authorization_parameters` and `oidc.share_refresh_token`.
     LoginOptions,
+    /// The router has the setting `dns`.
+    NameServer,
 }
 
 impl Capability {
@@ -69,6 +71,7 @@ impl Capability {
             Self::SecretsSerial => "secrets-serial",
             Self::DenyList => "deny-list",
             Self::LoginOptions => "login-options",
+            Self::NameServer => "name-server",
         }
     }
 }

@@ -364,12 +364,17 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             let of_edge = spec.hosts().map(|(_, host)| &host.ssh);
             let problems = super::check::ssh_keys(of_edge.chain(pooled.map(|host| &host.ssh)));
             anyhow::ensure!(problems.is_empty(), problems.join("\n"));
-            vec![format!(
+            let platform = &wanted.source()?.spec;
+            let mut lines = vec![format!(
                 "{} is valid: zone {}, {} edge host(s).",
                 args.file.display(),
                 spec.dns.zone,
-                wanted.source()?.spec.routers.len()
-            )]
+                platform.routers.len()
+            )];
+            if platform.served_dns().is_some() {
+                lines.extend(text::dns_records(platform).lines().map(str::to_owned));
+            }
+            lines
         }
         Command::Certs(CertsCommand::Status(status)) => {
             let (wanted, environment) = args.open(false)?;

@@ -1,13 +1,14 @@
 //! Lookups in the public DNS.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{NameServerConfig, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::RecordType;
+use hickory_resolver::proto::op::{Edns, Message, Query};
+use hickory_resolver::proto::rr::{Name, RecordType};
 
 /// A tenant's name server must not hold up an operation.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -39,6 +40,34 @@ pub(crate) fn records(servers: &[SocketAddr], name: &str, kind: RecordType) -> R
                 .collect()),
         }
     })
+}
+
+/// One server's response to a query without recursion.
+pub(crate) fn ask_server(server: SocketAddr, name: &str, kind: RecordType) -> Result<Message> {
+    const ATTEMPTS: u32 = 3;
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::from_ascii(format!("{name}."))?, kind));
+    let mut edns = Edns::new();
+    edns.set_max_payload(1232);
+    query.set_edns(edns);
+    let socket = UdpSocket::bind(if server.is_ipv4() {
+        "0.0.0.0:0"
+    } else {
+        "[::]:0"
+    })?;
+    socket.connect(server)?;
+    socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+    let mut buffer = [0; 1232];
+    for _ in 0..ATTEMPTS {
+        socket.send(&query.to_vec()?)?;
+        if let Ok(length) = socket.recv(&mut buffer)
+            && let Ok(response) = Message::from_vec(&buffer[..length])
+            && response.metadata.id == query.metadata.id
+        {
+            return Ok(response);
+        }
+    }
+    bail!("{server} does not respond")
 }
 
 fn server(address: &SocketAddr) -> NameServerConfig {

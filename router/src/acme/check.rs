@@ -26,8 +26,8 @@ pub fn check(router: &RouterConfig) -> anyhow::Result<()> {
     if let Some(file) = &config.encryption_key {
         files::read_encryption_keys(file)?;
     }
-    if let Some(dns) = &config.dns {
-        check_path(PathKind::Executable, dns.command[0].as_ref())
+    if let Some(command) = config.dns.as_ref().and_then(|dns| dns.command.as_ref()) {
+        check_path(PathKind::Executable, command[0].as_ref())
             .map_err(|it| anyhow!("acme.dns.command: {it}"))?;
     }
     Ok(())

@@ -4,7 +4,6 @@ use registry::acme::{LedgerError, Name, Order, Records};
 use registry_client::jitter::fraction;
 
 use super::context::{Context, now};
-use super::error::AcmeError;
 use super::schedule::cleanup_at;
 use super::wanted::{CLEANUP, Wanted};
 use super::{hook, timing};
@@ -48,10 +47,8 @@ pub(super) async fn remove(
         if now() < cleanup.retry_at {
             continue;
         }
-        let result = match &context.config.dns {
-            Some(dns) => hook::run(dns, "cleanup", name, cleanup.alias.as_deref(), &value).await,
-            None => Err(AcmeError::Other("`acme.dns` is not configured".to_owned())),
-        };
+        let record = hook::record_name(name, cleanup.alias.as_deref());
+        let result = hook::run(context, "cleanup", &record, &value).await;
         if let Err(error) = &result {
             tracing::warn!(name, error = error.line(), "cannot remove a DNS-01 record");
             cleanup.failures += 1;

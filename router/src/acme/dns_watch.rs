@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use hickory_resolver::proto::rr::RecordType;
-use registry::acme::{Change, Name, Rate, Records};
+use registry::acme::{Change, Name, OPERATOR, Rate, Records};
 use registry_client::hex::to_hex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::context::{Context, now};
 use super::follow::Known;
+use super::hook;
 use super::wanted::Wanted;
 use crate::control::Resolver;
 
@@ -61,11 +62,12 @@ pub(super) async fn run(context: &Context, known: watch::Receiver<Known>) -> Inf
     }
 }
 
-/// The tenants' names whose last order failed, sorted.
+/// The names whose last order failed, sorted: the tenants', and the operator's in the served zone, which may not be delegated yet.
 fn failing(context: &Context, records: &Records) -> Vec<Wanted> {
     let mut failing = Vec::new();
     for status in &context.metrics.acme.status().names {
-        if let Some(tenant) = status.tenant.as_deref()
+        let is_served = hook::is_served(context, &status.name);
+        if let Some(tenant) = status.tenant.as_deref().or(is_served.then_some(OPERATOR))
             && records
                 .names
                 .get(&status.name)
@@ -100,6 +102,8 @@ async fn look_up_all(context: &Context, names: Vec<Wanted>) -> Vec<(Wanted, Stri
 
 /// A digest of the records that lead the CA to a name's challenge.
 async fn look_up(resolver: &Resolver, name: &str) -> Option<String> {
+    // No resolver accepts every spelling of a wildcard.
+    let name = &name.replacen('*', "wildcard", 1);
     let records = [
         resolver.records(name, RecordType::A).await?,
         resolver.records(name, RecordType::AAAA).await?,

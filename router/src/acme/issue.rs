@@ -23,7 +23,7 @@ use super::outcome::Claim;
 use super::schedule::{Rules, failures};
 use super::wanted::Wanted;
 use super::{account, cleanup, delegation, hook, renewal_info, timing};
-use crate::tls::AutomaticCertificates;
+use crate::tls::{AutomaticCertificates, Challenges};
 
 /// Attempts to take a lock while other orders change the same budgets.
 const CLAIMS: usize = 8;
@@ -278,27 +278,12 @@ impl Solver for Attempt<'_> {
         self.ledger
             .update_order(self.lock, &self.claim.lock)
             .await?;
-        let (published, begun) = (self.context.control.published(), Instant::now());
-        while !published
-            .load()
-            .challenges
-            .has(&self.claim.wanted.name, &proof)
-        {
-            if begun.elapsed() > FOLLOWING {
-                return Err(StoreError::Unavailable("its watch is behind".to_owned()).into());
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-        if self.context.is_shared() {
-            sleep(PROPAGATION).await;
-        }
-        Ok(())
+        let name = &self.claim.wanted.name;
+        await_routers(self.context, |active| active.has(name, &proof)).await
     }
 
     async fn publish(&mut self, value: String) -> Result<(), AcmeError> {
-        let dns = self.context.config.dns.as_ref();
-        let dns = dns.expect("the parser rejects dns-01 without a hook");
-        let wanted = self.claim.wanted;
+        let (context, wanted) = (self.context, self.claim.wanted);
         let add = |it: &mut Name| {
             let cleanup = Cleanup {
                 alias: self.alias.clone(),
@@ -308,20 +293,38 @@ impl Solver for Attempt<'_> {
         };
         if let Some(earlier) = self.record.txt_records.get(&value) {
             // An interrupted attempt may or may not have added it, and a hook may reject a duplicate.
-            let _ = hook::run(
-                dns,
-                "cleanup",
-                &wanted.name,
-                earlier.alias.as_deref(),
-                &value,
-            )
-            .await;
+            let record = hook::record_name(&wanted.name, earlier.alias.as_deref());
+            let _ = hook::run(context, "cleanup", &record, &value).await;
         }
         // Stored first: a hook that fails or is killed may have added the record all the same.
         add(&mut self.record);
-        self.context.edit(wanted, add).await?;
-        let presented =
-            hook::run(dns, "present", &wanted.name, self.alias.as_deref(), &value).await;
+        context.edit(wanted, add).await?;
+        let record = hook::record_name(&wanted.name, self.alias.as_deref());
+        if hook::is_served(context, &record) {
+            let has_value =
+                |active: &Challenges| active.txt_values(&record).iter().any(|it| **it == *value);
+            return await_routers(context, has_value).await;
+        }
+        let presented = hook::run(context, "present", &record, &value).await;
         presented.map_err(|error| error.blame(Fault::Name))
     }
+}
+
+/// Waits until this router has seen a stored challenge, and then gives the others time to see it.
+async fn await_routers(
+    context: &Context,
+    is_active: impl Fn(&Challenges) -> bool,
+) -> Result<(), AcmeError> {
+    let published = context.control.published();
+    let begun = Instant::now();
+    while !is_active(&published.load().challenges) {
+        if begun.elapsed() > FOLLOWING {
+            return Err(StoreError::Unavailable("its watch is behind".to_owned()).into());
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+    if context.is_shared() {
+        sleep(PROPAGATION).await;
+    }
+    Ok(())
 }

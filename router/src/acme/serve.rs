@@ -10,6 +10,7 @@ use config::route::HostMatch;
 use registry::acme::{Certificate, Challenge, EncryptionKeys, Name, Records};
 
 use super::context::now;
+use super::hook;
 use super::outcome::ORDER_LIFETIME;
 use crate::control::Control;
 use crate::tls::{Cache, Challenges, Loaded};
@@ -26,6 +27,8 @@ pub(super) struct Server {
     seen: BTreeMap<String, Arc<Name>>,
     unusable: Unusable,
     challenges: BTreeMap<String, Challenge>,
+    /// The name and the value of each DNS-01 record.
+    txt_records: Vec<(String, String)>,
     /// To the thread that writes the cache, so that a slow disk delays no challenge.
     writes: mpsc::Sender<(String, Option<Vec<u8>>)>,
 }
@@ -54,6 +57,7 @@ impl Server {
             seen: BTreeMap::new(),
             unusable: Unusable::new(),
             challenges: BTreeMap::new(),
+            txt_records: Vec::new(),
             writes,
         };
         server.publish_certificates();
@@ -150,10 +154,22 @@ impl Server {
         for (name, challenge) in waiting {
             active.entry(name).or_insert(challenge);
         }
-        if active == self.challenges {
+        let mut txt_records = Vec::new();
+        for (name, record) in &records.names {
+            for (value, cleanup) in &record.txt_records {
+                txt_records.push((
+                    hook::record_name(name, cleanup.alias.as_deref()),
+                    value.clone(),
+                ));
+            }
+        }
+        if active == self.challenges && txt_records == self.txt_records {
             return;
         }
         let mut challenges = Challenges::default();
+        for (record, value) in &txt_records {
+            challenges.add_txt(record, value);
+        }
         for (name, challenge) in &active {
             match challenge {
                 Challenge::Http(proof) => challenges.add_http(name, proof),
@@ -166,5 +182,6 @@ impl Server {
         }
         self.control.apply_challenges(challenges);
         self.challenges = active;
+        self.txt_records = txt_records;
     }
 }

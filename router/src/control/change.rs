@@ -30,6 +30,7 @@ pub(super) fn needs_restart(started: &RouterConfig, now: &RouterConfig) -> Vec<&
         ),
         ("registry", started.registry != now.registry),
         ("acme", started.acme != now.acme),
+        ("dns", started.dns != now.dns),
         ("state", started.state() != now.state()),
     ];
     fields

@@ -27,6 +27,7 @@ use registry::metrics::RegistryMetrics;
 
 use super::acme::AcmeMetrics;
 use super::counters::{HISTOGRAM_BUCKETS, HISTOGRAM_LOW};
+use super::name_server::NameServerMetrics;
 use crate::limits::Tenants;
 use crate::limits::traffic::status_class;
 
@@ -241,6 +242,8 @@ pub struct Metrics {
     pub upgrade_failed: Gauge,
     /// Automatic certificates.
     pub acme: AcmeMetrics,
+    /// The name server.
+    pub name_server: NameServerMetrics,
     tenants: OnceLock<Arc<Tenants>>,
     started: SystemTime,
 }
@@ -254,6 +257,7 @@ impl Metrics {
             registry: Arc::default(),
             upgrade_failed: Gauge::default(),
             acme: AcmeMetrics::default(),
+            name_server: NameServerMetrics::default(),
             tenants: OnceLock::new(),
             started,
         }
@@ -291,6 +295,7 @@ impl Metrics {
         tenants::render(&mut page, self.tenants.get().map(Arc::as_ref));
         control::render(&mut page, &self.control);
         self.acme.render(&mut page);
+        self.name_server.render(&mut page);
         self.registry.render(&mut page, SystemTime::now());
         write_metrics! { page,
             /// 1 if a binary upgrade of this process has failed.

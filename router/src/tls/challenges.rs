@@ -21,12 +21,27 @@ const ALPN: &[u8] = b"acme-tls/1";
 pub struct Challenges {
     http: BTreeMap<Box<str>, Box<str>>,
     tls_alpn: BTreeMap<Box<str>, (Box<str>, Arc<ServerConfig>)>,
+    /// By the name of the record, which ends with a dot.
+    txt: BTreeMap<Box<str>, Vec<Box<str>>>,
 }
 
 impl Challenges {
     /// Adds an HTTP-01 challenge.
     pub fn add_http(&mut self, name: &str, key_authorization: &str) {
         self.http.insert(name.into(), key_authorization.into());
+    }
+
+    /// Adds the TXT record of a DNS-01 challenge.
+    pub fn add_txt(&mut self, record: &str, value: &str) {
+        self.txt
+            .entry(record.into())
+            .or_default()
+            .push(value.into());
+    }
+
+    /// The values of a TXT record, whose name is in lower case and ends with a dot.
+    pub fn txt_values(&self, record: &str) -> &[Box<str>] {
+        self.txt.get(record).map_or(&[], Vec::as_slice)
     }
 
     /// Adds a TLS-ALPN-01 challenge.

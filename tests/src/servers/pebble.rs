@@ -25,7 +25,7 @@ const DNS_MANAGEMENT_PORT: u16 = 8055;
 #[derive(Debug)]
 pub struct Pebble {
     server: Process,
-    _dns: Process,
+    dns: Process,
     address: IpAddr,
     namespace: Option<Namespace>,
     _claim: Claim,
@@ -93,7 +93,7 @@ impl Pebble {
         listens(SocketAddr::new(address, DNS_MANAGEMENT_PORT))?;
         Ok(Self {
             server: serve(address, name_server, namespace, home)?,
-            _dns: dns,
+            dns,
             address,
             namespace: namespace.cloned(),
             _claim: claim,
@@ -106,9 +106,22 @@ impl Pebble {
     /// # Errors
     /// If it does not come up.
     pub fn restart(&mut self) -> Result<()> {
+        self.restart_with_name_server(self.name_server())
+    }
+
+    /// As [`Pebble::restart`]. From then on it validates names with this server.
+    ///
+    /// # Errors
+    /// If it does not come up.
+    pub fn restart_with_name_server(&mut self, name_server: SocketAddr) -> Result<()> {
         self.stop();
-        self.server = serve(self.address, self.port(DNS_PORT), None, self.folder.path())?;
+        self.server = serve(self.address, name_server, None, self.folder.path())?;
         Ok(())
+    }
+
+    /// Kills its own name server, so that a real resolver can take that port.
+    pub fn stop_name_server(&mut self) {
+        self.dns.crash();
     }
 
     /// Kills it.

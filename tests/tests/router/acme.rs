@@ -7,6 +7,7 @@ mod manual;
 mod moving_in;
 mod outages;
 mod renewal;
+mod served_zone;
 
 use harness::edge::router::Router;
 use harness::edge::{Edge, HOST, Upstream, route_file};

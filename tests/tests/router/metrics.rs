@@ -63,7 +63,7 @@ fn every_metric_can_move() {
     // See `binary_upgrade`.
     unmoved.remove("router_binary_upgrade_failed");
     // `acme` moves these.
-    unmoved.retain(|name| !name.starts_with("router_acme_"));
+    unmoved.retain(|name| !name.starts_with("router_acme_") && !name.starts_with("router_dns_"));
     // `passthrough` and `endpoints` test these.
     unmoved.remove("router_passthrough_connections_open");
     unmoved.remove("router_endpoint_names_failing");

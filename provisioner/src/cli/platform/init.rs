@@ -69,7 +69,7 @@ impl InitArgs {
             .and_then(|mut it| it.write_all(text.as_bytes()))
             .with_context(|| format!("cannot create {name}"))?;
         Ok(format!(
-            "Wrote {name}. Edit it, create bundle.tar and dns-hook, then run: provisioner platform plan"
+            "Wrote {name}. Edit it, and create bundle.tar. Then run `provisioner platform check`, which prints the DNS records to create."
         ))
     }
 }

@@ -1,11 +1,13 @@
 //! What `provisioner platform` prints.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
 use config::platform::{Account, PlatformSpec};
 use daemon::output::printable;
 use daemon::table::table;
 
+use crate::checks::health::delegation;
 use crate::cli::fleet::text::infrastructure;
 use crate::cli::status::{hosts, of_operator, section};
 use crate::operations::platform::{AuditEntry, PlatformStatus};
@@ -45,6 +47,16 @@ pub(super) fn status(status: &PlatformStatus) -> String {
         },
         &[details, of_operator(&status.broker_problems)].concat(),
     );
+    if let Some(dns) = &status.dns {
+        let summary = match &dns.parent {
+            None => "the delegation is not checked".to_owned(),
+            Some(parent) if dns.problems.is_empty() => {
+                format!("{parent} delegates the zone to the edge hosts")
+            }
+            Some(parent) => format!("the delegation in {parent} is wrong"),
+        };
+        section(&mut text, "dns", &summary, &dns.problems);
+    }
     text + &warnings(status)
 }
 
@@ -70,19 +82,38 @@ pub(super) fn audit_log(entries: &[AuditEntry]) -> String {
     )
 }
 
-/// The DNS records, and how to order.
-pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String {
+/// The records that the operator has to create.
+pub(super) fn dns_records(spec: &PlatformSpec) -> String {
     let zone = &spec.edge.dns.zone;
-    let mut text =
-        "\nDNS needs these records, or the same with the hosts' public addresses:\n".to_owned();
-    for host in &spec.routers {
-        let _ = writeln!(
-            text,
-            "  *.{zone}. 60 IN {} {}",
-            if host.address.is_ipv4() { "A" } else { "AAAA" },
-            host.address
+    let indented = |line: String| format!("  {line}\n");
+    if spec.served_dns().is_none() {
+        let addresses = spec
+            .routers
+            .iter()
+            .flat_map(|host| spec.public_addresses(host));
+        let line = |address: IpAddr| {
+            let kind = if address.is_ipv4() { "A" } else { "AAAA" };
+            format!("*.{zone}. 60 IN {kind} {address}")
+        };
+        let lines = String::from_iter(addresses.map(line).map(indented));
+        return format!(
+            "DNS needs these records, or the same with the hosts' public addresses:\n{lines}"
         );
     }
+    let records = delegation::wanted_records(zone, &spec.name_servers());
+    let lines = String::from_iter(records.into_iter().map(indented));
+    format!("Delegate the zone with these records in its parent zone:\n{lines}")
+}
+
+/// What is left to do in DNS, and how to order.
+pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String {
+    let zone = &spec.edge.dns.zone;
+    let mut text = match &status.dns {
+        Some(dns) if dns.parent.is_some() => {
+            String::from_iter(dns.problems.iter().map(|it| format!("warning: {it}\n")))
+        }
+        _ => format!("\n{}", dns_records(spec)),
+    };
     let _ = writeln!(
         text,
         "\nTenants log in at https://broker.{zone}, or with `gatehouse login broker.{zone}`."

@@ -191,7 +191,9 @@ impl Platform {
         let is_open =
             admitted.contains(&host.address) || admitted.is_disjoint(&self.router_addresses());
         let router = &self.source.spec.router.value;
-        let mut public = BTreeSet::new();
+        // The other routers check port 53, so they list this one only when it is open.
+        let has_dns = is_open && self.source.spec.served_dns().is_some();
+        let mut public = BTreeSet::from_iter(has_dns.then_some(ports::DNS));
         if is_open {
             public.extend([80, 443]);
             public.extend(router.postgres.iter().map(|it| it.port()));
@@ -206,6 +208,7 @@ impl Platform {
             .into_iter()
             .chain((is_open && !tcp.is_empty()).then(|| json!({"ports": tcp, "from": ANY})))
             .chain(has_http3.then(|| json!({"protocol": "udp", "ports": [443], "from": ANY})))
+            .chain(has_dns.then(|| json!({"protocol": "udp", "ports": [ports::DNS], "from": ANY})))
             .chain(registry.map(|it| json!({"ports": [REGISTRY_PORT], "from": it})))
             .collect()
     }

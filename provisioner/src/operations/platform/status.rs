@@ -7,11 +7,12 @@ use agent::call::Call;
 use anyhow::Result;
 use broker::fleet::{Fleet, Totals};
 use broker::model::infrastructure::{Infrastructure, OffsiteBackup};
+use config::broker::parse_settings;
 use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use serde::Serialize;
 
 use super::{Wanted, installed, scheduled};
-use crate::checks::health;
+use crate::checks::health::{self, delegation};
 use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::error::Error;
@@ -33,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// It serializes to the output of `provisioner platform status --json`.
 #[derive(Debug, Serialize)]
 pub struct PlatformStatus {
-    /// Whether no host, etcd, the brokers or the scheduled backups have a problem. Clusters do not count.
+    /// Whether no host, etcd, the brokers, the zone's delegation or the scheduled backups have a problem. Clusters do not count.
     pub healthy: bool,
     pub(crate) hosts: Vec<HostStatus>,
     pub(crate) etcd: Option<health::etcd::Report>,
@@ -42,6 +43,8 @@ pub struct PlatformStatus {
     /// As that broker reports it.
     #[serde(flatten)]
     pub(crate) infrastructure: Infrastructure,
+    /// `None` unless the edge hosts serve the zone.
+    pub(crate) dns: Option<delegation::Report>,
     /// What is unwise, but not broken.
     pub(crate) warnings: Vec<String>,
     /// `None` if the broker does not respond.
@@ -74,7 +77,31 @@ pub fn status(wanted: &Wanted, environment: &Environment<'_>) -> Result<Platform
             .iter()
             .map(|(host, reason)| format!("{host}: {reason}\n")),
     );
-    inspect(wanted, &site, &unreachable).map_err(|it| Error::StepFailed(format!("{reasons}{it:#}")))
+    let mut status = inspect(wanted, &site, &unreachable)
+        .map_err(|it| Error::StepFailed(format!("{reasons}{it:#}")))?;
+    status.dns = check_delegation(wanted)?;
+    if let Some(report) = &status.dns {
+        status.problems.extend(
+            report
+                .problems
+                .iter()
+                .map(|it| Code::Domain.at("dns", false, it)),
+        );
+        status.warnings.extend_from_slice(&report.warnings);
+        status.healthy = status.problems.is_empty();
+    }
+    Ok(status)
+}
+
+fn check_delegation(wanted: &Wanted) -> Result<Option<delegation::Report>> {
+    let spec = &wanted.source()?.spec;
+    if spec.served_dns().is_none() {
+        return Ok(None);
+    }
+    let resolvers = parse_settings(&spec.catalog.value.cluster)?
+        .dns
+        .public_resolvers;
+    Ok(Some(delegation::check(spec, &resolvers)))
 }
 
 /// Waits until the edge hosts serve.
@@ -86,7 +113,12 @@ pub(crate) fn wait(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
             status
                 .etcd
                 .take_if(|_| site.masters().any(|it| site.host(it).is_err()));
-            Ok(status.of_hosts().iter().map(Problem::to_string).collect())
+            let mut problems = Vec::from_iter(status.of_hosts().iter().map(Problem::to_string));
+            if !problems.is_empty() {
+                // A missing delegation is the usual reason for a missing certificate.
+                problems.splice(..0, check_delegation(wanted)?.unwrap_or_default().problems);
+            }
+            Ok(problems)
         })
 }
 
@@ -263,6 +295,7 @@ fn inspect(
             .leader()
             .map_or(platform.broker.name, str::to_owned),
         infrastructure,
+        dns: None,
         warnings,
         fleet: fleet.map(|it| it.totals),
         broker_problems,

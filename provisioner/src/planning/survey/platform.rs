@@ -134,6 +134,11 @@ impl Wanted {
             "the broker in {} is too old for `authorization_parameters` and `share_refresh_token` in `broker.oidc`: create a new bundle, or remove these settings",
             path.display()
         );
+        ensure!(
+            spec.served_dns().is_none() || !bundle.binary_lacks("router", Capability::NameServer),
+            "the router in {} is too old for `dns.serve`: create a new bundle, or remove the setting",
+            path.display()
+        );
         let router = &spec.router.value;
         for (is_set, capability, field) in [
             (router.https.http3, Capability::Http3, "https.http3"),

@@ -1,9 +1,13 @@
 //! The router of an edge host.
 
+use std::collections::BTreeSet;
+
 use agent::component::{Authority, Component, File, Probe};
 use agent::{layout, sha256};
 use config::cluster::Host;
+use config::platform::PlatformDns;
 use config::platform::secrets_serial::LINE_PREFIX;
+use config::ports;
 use serde_json::{Value, json};
 
 use super::{
@@ -15,6 +19,8 @@ use crate::model::render::{at, authority, empty, item, live, unit, unit_file, ya
 /// The routers' user and role in etcd, which has only the route registry's keys.
 pub(crate) const REGISTRY_ETCD_USER: &str = "gatehouse-router";
 const OPERATORS: &str = "/etc/gatehouse/secrets/operators.tokens";
+/// What the router's QUIC sockets ask for. With Debian's default of 208 KiB, a burst of packets overflows them.
+const UDP_BUFFERS: &str = "-net.core.rmem_max = 4194304\n-net.core.wmem_max = 4194304\n";
 const ACME_KEY: &str = "/etc/gatehouse/secrets/acme.key";
 
 /// A running router reloads its files. Where that is not enough it gets a binary upgrade, which closes no listener and fails safely.
@@ -60,6 +66,9 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
             )),
         ),
     ];
+    let has_http3 = platform.source.spec.router.value.https.http3;
+    // The file sorts early, so that the operator's own settings win.
+    files.extend(has_http3.then(|| live("/etc/sysctl.d/10-gatehouse-router.conf", UDP_BUFFERS)));
     files.extend(trusted_cas().map(|it| File { live: true, ..it }));
     files.extend(platform.uploads("router", ROUTER_USER));
     // The binary comes from the bundle, and may be too old for the flag.
@@ -68,8 +77,8 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
         files,
         prunes: Some("/etc/gatehouse/files/router"),
         commands: vec![
-            // A router without the module logs a warning, and works.
-            ["sh", "-c", "modprobe tcp_bbr || true"]
+            // A router works without the module, and with small buffers.
+            ["sh", "-c", "modprobe tcp_bbr; /lib/systemd/systemd-sysctl --prefix=/net/core/rmem_max --prefix=/net/core/wmem_max; true"]
                 .map(str::to_owned)
                 .into(),
             ["sh", "-c", upgrade, ROUTER_UNIT, &layout::program("router")]
@@ -101,12 +110,48 @@ fn config(platform: &Platform, host: &Host) -> String {
     );
     if let Some(acme) = &spec.acme {
         let mut generated = json!({"encryption_key": ACME_KEY});
-        if acme.value.dns.is_some() {
+        if acme.value.dns.is_some() || spec.served_dns().is_some() {
             generated["dns"] = json!({"names": [format!("*.{}", spec.edge.dns.zone)]});
         }
         config["acme"] = merged(&acme.fields, generated);
     }
+    if let Some(dns) = spec.served_dns() {
+        config["dns"] = served_zone(platform, dns, host);
+    }
     yaml::document(&config)
+}
+
+/// The clusters may reject the router of a host that was left out of a change, so no client is sent there.
+fn served_zone(platform: &Platform, dns: &PlatformDns, host: &Host) -> Value {
+    let spec = &platform.source.spec;
+    let mut own = BTreeSet::from([host.address]);
+    own.extend(spec.public_addresses(host));
+    own.extend(
+        spec.edge
+            .firewall
+            .extra_addresses
+            .get(&host.name)
+            .into_iter()
+            .flatten(),
+    );
+    let routers = spec
+        .routers
+        .iter()
+        .zip(spec.name_servers())
+        .map(|(host, router)| {
+            json!({
+                "name_server": router.name_server.as_str(),
+                "addresses": router.addresses,
+                "check": router.check,
+                "enabled": platform.is_present(&host.name),
+            })
+        });
+    json!({
+        "zone": spec.edge.dns.zone.as_str(),
+        "addresses": Vec::from_iter(own.into_iter().map(|address| at(address, ports::DNS))),
+        "routers": Vec::from_iter(routers),
+        "ttl": format!("{}s", dns.ttl.as_secs()),
+    })
 }
 
 fn store(platform: &Platform) -> Value {

@@ -1,0 +1,155 @@
+//! Which routers serve.
+//!
+//! Each router asks the others' name servers whether they are ready, and decides alone, so no election or store is involved. A
+//! router that says it is not ready leaves the records at once, and one that is silent after [`MAX_MISSES`] checks in a row. It
+//! returns with its next successful check. A router that has never responded is not listed.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use config::router::ZoneRouter;
+use hickory_resolver::proto::op::{Message, Query};
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+
+use super::zone::READY;
+
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// Long enough for a healthy router in the same region to respond.
+pub(super) const FIRST_ROUND: Duration = Duration::from_millis(100);
+const CHECK_TIMEOUT: Duration = Duration::from_millis(900);
+const MAX_MISSES: u8 = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CheckResult {
+    Ready,
+    NotReady,
+    NoResponse,
+}
+
+impl CheckResult {
+    pub(super) fn of(is_ready: bool) -> Self {
+        if is_ready {
+            Self::Ready
+        } else {
+            Self::NotReady
+        }
+    }
+}
+
+/// What this router knows of one router.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct RouterHealth {
+    /// The checks in a row without a response after which it leaves the records. Zero if it has left them.
+    misses_left: u8,
+}
+
+impl RouterHealth {
+    pub(super) fn after(self, result: CheckResult) -> Self {
+        let misses_left = match result {
+            CheckResult::Ready => MAX_MISSES,
+            CheckResult::NotReady => 0,
+            CheckResult::NoResponse => self.misses_left.saturating_sub(1),
+        };
+        Self { misses_left }
+    }
+
+    pub(super) fn serves(self) -> bool {
+        self.misses_left > 0
+    }
+}
+
+/// The addresses of the enabled routers that serve. If none does, those of all enabled routers: the checks may be wrong, and
+/// resolvers would cache an empty answer.
+pub(super) fn serving_addresses(routers: &[ZoneRouter], health: &[RouterHealth]) -> Vec<IpAddr> {
+    let serves = |index: usize| health.get(index).is_some_and(|it| it.serves());
+    let enabled = || {
+        routers
+            .iter()
+            .enumerate()
+            .filter(|(_, router)| router.enabled)
+    };
+    let has_serving = enabled().any(|(index, _)| serves(index));
+    let listed = enabled().filter(|(index, _)| !has_serving || serves(*index));
+    let mut addresses =
+        Vec::from_iter(listed.flat_map(|(_, router)| router.addresses.iter().copied()));
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}
+
+/// Asks one router for the TXT record `name`.
+pub(super) async fn check(router: SocketAddr, name: Name) -> CheckResult {
+    match timeout(CHECK_TIMEOUT, is_ready(router, name)).await {
+        Ok(Ok(is_ready)) => CheckResult::of(is_ready),
+        Ok(Err(_)) | Err(_) => CheckResult::NoResponse,
+    }
+}
+
+async fn is_ready(router: SocketAddr, name: Name) -> io::Result<bool> {
+    let any: IpAddr = match router {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    // A new port and a random ID for each check make a response hard to forge.
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(router).await?;
+    let mut query = Message::query();
+    query.add_query(Query::query(name, RecordType::TXT));
+    socket
+        .send(&query.to_vec().map_err(io::Error::other)?)
+        .await?;
+    let mut buffer = [0; 512];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        if let Ok(response) = Message::from_vec(&buffer[..length])
+            && response.metadata.id == query.metadata.id
+        {
+            let says_ready =
+                |data: &RData| matches!(data, RData::TXT(text) if text.to_string() == READY);
+            return Ok(response.answers.iter().any(|it| says_ready(&it.data)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::zone::tests::config;
+    use super::CheckResult::{NoResponse, NotReady, Ready};
+    use super::*;
+
+    fn health(results: &[CheckResult]) -> RouterHealth {
+        results
+            .iter()
+            .fold(RouterHealth::default(), |health, result| {
+                health.after(*result)
+            })
+    }
+
+    #[test]
+    fn a_lost_packet_removes_no_router_and_a_drain_removes_it_at_once() {
+        assert!(!health(&[]).serves());
+        assert!(health(&[Ready, NoResponse, NoResponse, Ready, NoResponse, NoResponse]).serves());
+        assert!(!health(&[Ready, NoResponse, NoResponse, NoResponse]).serves());
+        assert!(!health(&[Ready, NotReady]).serves());
+        assert!(health(&[NotReady, NoResponse, Ready]).serves());
+    }
+
+    #[test]
+    fn the_records_are_never_empty_and_never_name_a_disabled_router() {
+        let mut routers = config().routers;
+        let (up, down) = (health(&[Ready]), health(&[]));
+        assert_eq!(
+            serving_addresses(&routers, &[down, up]),
+            routers[1].addresses
+        );
+        assert_eq!(serving_addresses(&routers, &[down, down]).len(), 3);
+        routers[1].enabled = false;
+        assert_eq!(
+            serving_addresses(&routers, &[down, up]),
+            routers[0].addresses
+        );
+    }
+}

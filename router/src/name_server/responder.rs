@@ -1,0 +1,126 @@
+//! Joins the zone with the state that its answers depend on.
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use config::router::{ServedZone, ZoneRouter};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::limit::ResponseLimit;
+use super::peers::{self, CheckResult, RouterHealth};
+use super::zone::{Transport, Zone, ZoneState};
+use crate::control::Control;
+use crate::observe::metrics::Metrics;
+use crate::observe::name_server::QueryOutcome;
+
+pub(super) struct Responder {
+    zone: Zone,
+    config: ServedZone,
+    /// The addresses of the routers that serve.
+    addresses: RefCell<Vec<IpAddr>>,
+    is_ready: Cell<bool>,
+    responses: Cell<usize>,
+    limit: RefCell<ResponseLimit>,
+    control: Arc<Control>,
+    metrics: Arc<Metrics>,
+}
+
+impl Responder {
+    pub(super) fn new(
+        config: &ServedZone,
+        control: Arc<Control>,
+        metrics: Arc<Metrics>,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            zone: Zone::new(config)?,
+            config: config.clone(),
+            addresses: RefCell::new(peers::serving_addresses(&config.routers, &[])),
+            is_ready: Cell::new(false),
+            responses: Cell::new(0),
+            limit: RefCell::new(ResponseLimit::new(Instant::now())),
+            control,
+            metrics,
+        })
+    }
+
+    pub(super) fn respond_over_udp(&self, query: &[u8], source: IpAddr) -> Option<Vec<u8>> {
+        // Queries with a router's address as their forged source must not use up the limit of its health checks.
+        let is_router = self.config.routers.iter().any(|it| it.check.ip() == source);
+        match is_router || self.limit.borrow_mut().admits(source, Instant::now()) {
+            true => self.respond(query, Transport::Udp),
+            false => self.respond(query, Transport::LimitedUdp),
+        }
+    }
+
+    pub(super) fn respond(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let snapshot = self.control.published().load();
+        let state = ZoneState {
+            addresses: &self.addresses.borrow(),
+            rotation: self.responses.replace(self.responses.get().wrapping_add(1)),
+            is_ready: self.is_ready.get(),
+            challenges: &snapshot.challenges,
+        };
+        let response = self.zone.respond(query, transport, &state);
+        let outcome = response
+            .as_ref()
+            .map_or(QueryOutcome::Invalid, |it| it.outcome);
+        self.metrics.name_server.count(outcome);
+        response.map(|it| it.bytes)
+    }
+
+    /// Checks every router once per interval, and updates the addresses with each result.
+    pub(super) async fn check_routers(&self, is_ready: impl Fn() -> bool) -> Infallible {
+        let routers = &self.config.routers;
+        let mut health = vec![RouterHealth::default(); routers.len()];
+        let mut rounds = interval(peers::INTERVAL);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            rounds.tick().await;
+            self.is_ready.set(is_ready());
+            let mut checks = JoinSet::new();
+            for (index, router) in routers.iter().enumerate() {
+                if self.config.addresses.contains(&router.check) {
+                    self.record(&mut health, index, CheckResult::of(self.is_ready.get()));
+                } else {
+                    let check = peers::check(router.check, self.zone.readiness_name().clone());
+                    checks.spawn_local(async move { (index, check.await) });
+                }
+            }
+            while let Some(Ok((index, result))) = checks.join_next().await {
+                self.record(&mut health, index, result);
+            }
+        }
+    }
+
+    fn record(&self, health: &mut [RouterHealth], index: usize, result: CheckResult) {
+        let routers = &self.config.routers;
+        let before = health[index];
+        health[index] = before.after(result);
+        let ZoneRouter { name_server, .. } = &routers[index];
+        match (before.serves(), health[index].serves()) {
+            (false, true) => tracing::info!(
+                router = name_server.as_str(),
+                "router added to the DNS records"
+            ),
+            (true, false) => tracing::warn!(
+                router = name_server.as_str(),
+                ?result,
+                "router removed from the DNS records"
+            ),
+            _ => {}
+        }
+        *self.addresses.borrow_mut() = peers::serving_addresses(routers, health);
+        let enabled = routers
+            .iter()
+            .zip(&*health)
+            .filter(|(router, _)| router.enabled);
+        let serving = enabled.filter(|(_, health)| health.serves()).count();
+        self.metrics
+            .name_server
+            .set_routers(serving, routers.len() - serving);
+    }
+}
