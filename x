@@ -322,7 +322,7 @@ install_packages() {
     policy=
     # Nor is it to start at the next boot, should there ever be one.
     for server in nginx:nginx haproxy:haproxy etcd-server:etcd keepalived:keepalived \
-        docker-registry:docker-registry; do
+        docker-registry:docker-registry knot:knot unbound:unbound; do
         case " $* " in *" ${server%:*} "*) disable "${server#*:}" ;; esac
     done
 }

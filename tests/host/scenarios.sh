@@ -8,7 +8,7 @@
 set -eu
 
 SCENARIOS=tests/tests/long/scenarios.txt
-PLAYGROUND='dnsmasq-base:dnsmasq pebble:pebble jq:jq'
+PLAYGROUND='dnsmasq-base:dnsmasq pebble:pebble jq:jq public-dns'
 # --oldest assumes the limit of CONTRIBUTING.md for a scenario that has no recorded duration.
 ASSUMED_SECONDS=1200
 

@@ -9,5 +9,6 @@ pub mod keycloak;
 pub mod nginx;
 pub mod pebble;
 pub mod postgres;
+pub mod public_dns;
 pub mod seaweedfs;
 pub mod sshd;

@@ -131,7 +131,7 @@ impl Site {
     /// # Errors
     /// If it does not come up.
     pub fn add_host(&mut self, name: &str) -> Result<()> {
-        let mut host = RealHost::new(&self.root, self.fleet.network.host(name)?)?;
+        let mut host = self.new_host(name)?;
         host.add_node_volumes()?;
         host.boot()?;
         self.take_in(host)
@@ -142,9 +142,21 @@ impl Site {
     /// # Errors
     /// If it does not come up.
     pub fn add_virtual_machine(&mut self, name: &str) -> Result<()> {
-        let mut host = RealHost::new(&self.root, self.fleet.network.host(name)?)?;
+        let mut host = self.new_host(name)?;
         host.boot_in_qemu(&self.fleet.client.namespace)?;
         self.take_in(host)
+    }
+
+    /// Its resolver is the stranger, as DHCP would tell it. Only some scenarios run one there.
+    fn new_host(&mut self, name: &str) -> Result<RealHost> {
+        let host = RealHost::new(&self.root, self.fleet.network.host(name)?)?;
+        let resolver = format!("[Resolve]\nDNS={}\n", self.stranger.v4);
+        host.write(
+            "/etc/systemd/resolved.conf.d/site.conf",
+            resolver.as_bytes(),
+            0o644,
+        )?;
+        Ok(host)
     }
 
     fn take_in(&mut self, host: RealHost) -> Result<()> {

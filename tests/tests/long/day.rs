@@ -15,6 +15,7 @@ mod shop;
 mod short;
 mod visitor;
 mod web;
+mod zone;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

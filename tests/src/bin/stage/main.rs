@@ -21,6 +21,7 @@ use anyhow::{Context, Result, ensure};
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::platform;
 use harness::cluster::provisioned::{Site, ZONE};
+use harness::servers::pebble::Pebble;
 use harness::tool::Tool;
 use harness::{interrupt, program};
 
@@ -44,7 +45,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         Arguments::Send(order) => playground::send(&order)?,
         Arguments::Script(layout) => {
             let bundle = std::env::var_os("STAGE_USE_BUNDLE").map(PathBuf::from);
-            with_site(&layout, bundle.as_deref(), script::serve)?;
+            with_site(&layout, bundle.as_deref(), |site, _| script::serve(site))?;
         }
         Arguments::Playground(layout, bundle) => {
             println!("Booting {}", layout.hosts().join(", "));
@@ -58,7 +59,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
 fn with_site<T>(
     layout: &Layout,
     bundle: Option<&Path>,
-    action: impl FnOnce(&mut Site) -> Result<T>,
+    action: impl FnOnce(&mut Site, Option<Pebble>) -> Result<T>,
 ) -> Result<T> {
     let is_root = nix::unistd::geteuid().is_root();
     ensure!(is_root, "booting hosts needs root: run this with sudo");
@@ -77,13 +78,13 @@ fn with_site<T>(
     let mut site = Site::start("stage", &hosts, &bundle)?;
     if layout.mode != Mode::Cluster {
         site.fleet.routers.clear();
-        let _ca = match layout.mode {
+        let ca = match layout.mode {
             Mode::Platform => Some(platform::start_ca(&site)?),
             _ => edge::install_router(site.host(edge::NAME)).map(|()| None)?,
         };
         std::os::unix::fs::symlink(&bundle, site.home.join("bundle.tar"))?;
         site.write("hosts", "127.0.0.1 localhost\n")?;
-        return action(&mut site);
+        return action(&mut site, ca);
     }
     let plan = layout.plan();
     site.write_cluster(&plan)?;
@@ -91,7 +92,7 @@ fn with_site<T>(
     let names = ["api", "shop-apps"].map(|it| format!("{it}-{}.{ZONE}", plan.name));
     let names = format!("127.0.0.1 localhost\n{router} {}\n", names.join(" "));
     site.write("hosts", &names)?;
-    action(&mut site)
+    action(&mut site, None)
 }
 
 /// The absolute path of a bundle that the provisioner accepts.

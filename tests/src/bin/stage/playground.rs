@@ -15,6 +15,8 @@ use harness::cluster::bundle;
 use harness::cluster::provisioned::platform;
 use harness::cluster::provisioned::{Site, ZONE};
 use harness::process::Process;
+use harness::servers::pebble::Pebble;
+use harness::servers::public_dns::PublicDns;
 use harness::{interrupt, program, wait};
 
 use crate::orders;
@@ -32,12 +34,26 @@ const BASHRC: &str = r#"PS1='operator@playground:\W\$ '
 HISTFILE=$PWD/.etc/history
 "#;
 
+/// The servers that the playground has besides its hosts.
+struct Outside {
+    /// The operator's resolver.
+    dnsmasq: Option<Process>,
+    public_dns: Option<PublicDns>,
+    ca: Option<Pebble>,
+}
+
 /// Runs the shell until the user leaves it; gives its exit status.
-pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
+pub(crate) fn open(site: &mut Site, ca: Option<Pebble>) -> Result<ExitCode> {
     write_commands(site)?;
     write_settings(site)?;
     let router = site.fleet.routers.first().map(|it| it.host.v4);
-    let mut dns = router.map(|it| start_dns(site, &[it])).transpose()?;
+    let mut outside = Outside {
+        dnsmasq: router
+            .map(|it| start_dnsmasq(site, wildcard(&[it])))
+            .transpose()?,
+        public_dns: None,
+        ca,
+    };
     let socket = site.home.join(".etc/orders");
     let listener = UnixListener::bind(&socket).context("create the control socket")?;
     listener.set_nonblocking(true)?;
@@ -55,7 +71,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
         }
         match listener.accept() {
             // A sender that has gone needs no response.
-            Ok((stream, _)) => drop(serve(site, &mut dns, &stream)),
+            Ok((stream, _)) => drop(serve(site, &mut outside, &stream)),
             Err(_) => std::thread::sleep(Duration::from_millis(50)),
         }
     };
@@ -75,6 +91,9 @@ pub(crate) fn send(order: &str) -> Result<()> {
     if matches!(order, "" | "help" | "--help" | "-h") {
         println!("usage: playground COMMAND\n{}", orders::HELP);
         println!("  dns ADDRESS...    resolve *.{ZONE} and *.example to these addresses");
+        println!(
+            "  delegate FILE     publish the NS and address records in FILE in example.org, and resolve with Unbound"
+        );
         return Ok(());
     }
     let socket = std::env::var_os(SOCKET).context("not inside a playground: run ./x playground")?;
@@ -87,13 +106,16 @@ pub(crate) fn send(order: &str) -> Result<()> {
     }
 }
 
-fn serve(site: &mut Site, dns: &mut Option<Process>, mut stream: &UnixStream) -> io::Result<()> {
+fn serve(site: &mut Site, outside: &mut Outside, mut stream: &UnixStream) -> io::Result<()> {
     stream.set_read_timeout(Some(wait::PATIENCE))?;
     let mut order = String::new();
     BufReader::new(stream).read_line(&mut order)?;
-    let response = match order.trim_end().strip_prefix("dns ") {
-        Some(address) => orders::response(replace_dns(site, dns, address)),
-        None => orders::answer(site, order.trim_end()),
+    let response = match order.trim_end().split_once(' ') {
+        Some(("dns", addresses)) => {
+            orders::response(replace_dns(site, &mut outside.dnsmasq, addresses))
+        }
+        Some(("delegate", file)) => orders::response(delegate(site, outside, file)),
+        _ => orders::answer(site, order.trim_end()),
     };
     writeln!(stream, "{response}")
 }
@@ -111,7 +133,24 @@ fn replace_dns(site: &Site, dns: &mut Option<Process>, addresses: &str) -> Resul
     // The old server holds the port, and names in the hosts file would override the new one.
     *dns = None;
     fs::write(site.home.join("hosts"), "127.0.0.1 localhost\n")?;
-    *dns = Some(start_dns(site, &routers)?);
+    *dns = Some(start_dnsmasq(site, wildcard(&routers))?);
+    Ok(())
+}
+
+/// The operator, the hosts and the CA then use the same resolver.
+fn delegate(site: &Site, outside: &mut Outside, file: &str) -> Result<()> {
+    let records =
+        fs::read_to_string(site.home.join(file)).with_context(|| format!("read {file}"))?;
+    (outside.dnsmasq, outside.public_dns) = (None, None);
+    if let Some(ca) = &mut outside.ca {
+        ca.stop_name_server();
+    }
+    outside.public_dns = Some(PublicDns::start(&site.stranger, &records)?);
+    let forwarding = vec![
+        format!("--server={}", site.stranger.v4),
+        "--cache-size=0".to_owned(),
+    ];
+    outside.dnsmasq = Some(start_dnsmasq(site, forwarding)?);
     Ok(())
 }
 
@@ -153,7 +192,16 @@ fn write_settings(site: &Site) -> Result<()> {
 }
 
 /// Resolves every name in the clusters' zone and in `.example` to the router, as a wildcard record does.
-fn start_dns(site: &Site, routers: &[IpAddr]) -> Result<Process> {
+fn wildcard(routers: &[IpAddr]) -> Vec<String> {
+    let addresses = routers
+        .iter()
+        .map(|it| format!("--address=/{ZONE}/example/{it}"));
+    addresses
+        .chain([format!("--local=/{ZONE}/example/")])
+        .collect()
+}
+
+fn start_dnsmasq(site: &Site, options: Vec<String>) -> Result<Process> {
     let mut command = Command::new("/usr/sbin/dnsmasq");
     command
         .args([
@@ -163,12 +211,7 @@ fn start_dns(site: &Site, routers: &[IpAddr]) -> Result<Process> {
             "--no-hosts",
         ])
         .args(["--listen-address=127.0.0.1", "--bind-interfaces"])
-        .arg(format!("--local=/{ZONE}/example/"))
-        .args(
-            routers
-                .iter()
-                .map(|it| format!("--address=/{ZONE}/example/{it}")),
-        );
+        .args(options);
     let namespace = Some(&site.fleet.client.namespace);
     // An earlier server's log says "started" too.
     File::create(site.fleet.home().join("dnsmasq.log"))?;
@@ -209,7 +252,7 @@ fn print_welcome(site: &Site, router: Option<IpAddr>) {
     println!();
     for host in site.hosts.iter().map(|it| it.host()) {
         println!(
-            "  {:10} {:12} Debian 12 with systemd and sshd",
+            "  {:10} {:12} Debian with systemd and sshd",
             host.name, host.v4
         );
     }

@@ -21,6 +21,7 @@ use super::{ClusterPlan, Site, ZONE};
 use crate::folder;
 use crate::hosts::real_host::RealHost;
 use crate::servers::pebble::Pebble;
+use crate::servers::public_dns::PublicDns;
 
 /// The host name of the broker.
 pub const BROKER: &str = "broker.k8s.example.org";
@@ -48,6 +49,8 @@ const BROKER_SSH_KEY: &str = "/var/lib/gatehouse/broker/.ssh/id_ed25519";
 pub struct Platform {
     /// The ACME CA, with the name server of the public DNS.
     pub acme: Pebble,
+    /// What replaces that name server after [`Platform::delegate_zone`].
+    pub public_dns: Option<PublicDns>,
     /// The content of `platform.yaml`.
     spec: Value,
     /// The hosts and the operator's machine.
@@ -136,11 +139,29 @@ impl Platform {
         });
         Ok(Self {
             acme,
+            public_dns: None,
             spec,
             site,
             reimaged: Vec::new(),
             expected_restarts: 0,
         })
+    }
+
+    /// Delegates the zone to the edge hosts. They serve it from the next [`Platform::apply`] on, and need no hook.
+    ///
+    /// # Errors
+    /// If the file is invalid, or a name server does not start.
+    pub fn delegate_zone(&mut self) -> Result<()> {
+        self.unset("acme.dns");
+        *self.field("dns.serve") = json!(true);
+        *self.field("catalog.cluster.dns.public_resolvers") = json!([self.acme.name_server()]);
+        self.site
+            .write("platform.yaml", &format!("{:#}", self.spec))?;
+        let records = self.site.provision(&["platform", "check"], 0)?.stdout;
+        self.acme.stop_name_server();
+        self.public_dns = None;
+        self.public_dns = Some(PublicDns::start(&self.site.stranger, &records)?);
+        Ok(())
     }
 
     /// Sets a field of `platform.yaml`, such as `router.timeouts.connect`, and applies the file.

@@ -18,10 +18,12 @@ use serde_json::json;
 use super::browser::{self, Http3Page};
 use super::shop::{self, Shop};
 use super::visitor::Client;
-use super::{ACME, Day, MOBILE, OFFICE, Operation, sessions, web};
+use super::{ACME, Day, MOBILE, OFFICE, Operation, sessions, web, zone};
 
 const OPERATIONS: &[(&str, Operation)] = &[
     ("the router uses BBR", check_congestion_control),
+    zone::DELEGATION_CHECK,
+    zone::ETCD_OUTAGE,
     ("a source is denied", deny_a_source),
     ("a router fails over", fail_over),
 ];
@@ -53,6 +55,7 @@ fn start() -> Result<Day> {
     let site = Site::start("failures", &[EDGE, POOL].concat(), bundle.folder())?;
     let mut platform = Platform::describe(site, &EDGE, &POOL)?;
     let router = json!({"https": {"http3": true}, "tcp": {"pool": "20000-20009"}});
+    platform.delegate_zone()?;
     platform.set("router", router)?;
     let office = platform.site.fleet.network.host("office")?;
     let (name, owner) = platform.order("acme", CLUSTERED, &office)?;
@@ -124,13 +127,16 @@ fn fail_over(day: &mut Day) -> Result<()> {
     page.exchange()?;
 
     let failing = day.platform.site.host(FAILING_EDGE).host().clone();
+    zone::check_all_listed(day)?;
+    let death = Instant::now();
     day.platform.site.fleet.network.unplug(&failing)?;
     day.platform.destroy(FAILING_EDGE)?;
     ip(day.platform.front().host(), &take_address)?;
     ip(&visitor, "neighbour flush dev eth0")?;
     let delay = page.time_until_outcome()?;
     ensure!(delay < MOST_DELAY, "Chromium waited for {delay:?}");
-    page.exchange()
+    page.exchange()?;
+    zone::check_failover(day, death)
 }
 
 /// Sessions reach the database through either worker's relay. The one without the database loses its power.
