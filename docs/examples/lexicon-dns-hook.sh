@@ -28,7 +28,7 @@ change_record() {
 
 [ $# = 5 ] || fail "usage: $0 PROVIDER LEXICON.YML present|cleanup NAME VALUE"
 provider=$1 settings=$2 action=$3 name=${4%.}. value=$5
-command -v lexicon >/dev/null || fail 'lexicon is missing: install the package lexicon'
+command -v lexicon >/dev/null || fail 'lexicon is missing: install dns-lexicon from PyPI'
 command -v dig >/dev/null || fail 'dig is missing: install the package bind9-dnsutils'
 [ -r "$settings" ] || fail "cannot read $settings: let the user $(id -un) read it"
 scratch=$(mktemp -d)
