@@ -90,6 +90,34 @@ jobs:
       - run: ./x test clusters
       - run: ./x test long single cluster::addons cluster::ingress restored
 
+  published-image:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - user: debian
+            image: https://cloud.debian.org/images/cloud/trixie/latest/debian-13-generic-amd64.qcow2
+          - user: ubuntu
+            image: https://cloud-images.ubuntu.com/releases/noble/release/ubuntu-24.04-server-cloudimg-amd64.img
+    steps:
+      - *checkout
+      - run: cargo build --locked --bin provisioner --bin provisioner-agent --bin router --bin nodeguard
+      - run: sudo apt-get update && sudo apt-get install -y libvirt-daemon-system qemu-system-x86 virtinst xorriso
+      - run: sudo tests/host/published_image.sh ${{ matrix.image }} ${{ matrix.user }} target/debug
+
+  debian-12:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: *debian
+    steps:
+      - *checkout
+      - *trust
+      - run: GATEHOUSE_HOST_RELEASE=bookworm ./x test long tutorial single
+
   # The test hosts are x86-64, so only the unit tests and the downloads are covered.
   arm64:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
