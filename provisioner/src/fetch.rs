@@ -14,6 +14,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::Version;
+use daemon::output;
 use flate2::read::GzDecoder;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
@@ -21,8 +22,9 @@ use serde_json::Value;
 pub(crate) use self::downloads::Downloads;
 use self::lock::Choice;
 pub(crate) use self::lock::Lock;
-use crate::model::bundle::{Created, check_output, create};
+use crate::model::bundle::{Created, check_output, create, recreate};
 use crate::model::stack::official::{self, Architecture, Download, Kubernetes, Place, Release};
+use crate::model::stack::pairs::gateway_mismatch;
 
 /// How many files come at once.
 const AT_ONCE: usize = 4;
@@ -54,7 +56,18 @@ pub(crate) fn fetch(
     let folder = downloads.room()?;
     own_programs(own, lock.architecture, folder.path())?;
     if let Order::Newest(kubernetes) = order {
-        lock.versions = runtime.block_on(choose(downloads, lock, kubernetes))?;
+        let versions = runtime.block_on(choose(downloads, lock, kubernetes))?;
+        let version = |name| versions.get(name).map(String::as_str);
+        if let Some(reason) = gateway_mismatch(version("traefik"), version("gateway-api")) {
+            bail!(reason);
+        }
+        output::warn(&lock.downgrades(&versions));
+        output::warn(&runtime.block_on(newest::abandoned_series(
+            downloads,
+            &versions,
+            lock.architecture,
+        )));
+        lock.versions = versions;
         lock.digests.clear();
     }
     let releases = official::releases(&lock.versions, lock.architecture);
@@ -64,7 +77,10 @@ pub(crate) fn fetch(
             .buffer_unordered(AT_ONCE)
             .try_concat(),
     )?;
-    Ok(create(folder.path(), output)?)
+    Ok(match order {
+        Order::Newest(_) => create(folder.path(), output)?,
+        Order::Locked => recreate(folder.path(), output)?,
+    })
 }
 
 /// The version of each component.
@@ -124,7 +140,7 @@ async fn bring(
         Place::Files(files) => {
             let mut wanted: Vec<&str> = release.items.clone();
             for (index, file) in files.iter().enumerate() {
-                let sha256 = match locked(&file.address) {
+                let sha256 = match locked(&file.address).or(file.sha256) {
                     Some(sha256) => sha256.to_owned(),
                     None => published_sum(downloads, file).await?,
                 };

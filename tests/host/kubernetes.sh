@@ -36,13 +36,17 @@ fetch_gateway() (
     conda_forge "$cache/helm-4.2.0" 1 bin \
         linux-64/kubernetes-helm-4.2.0-h519d9b9_0.conda:3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b || exit
     mkdir -p "$cache/gateway-api-1.5.1" && cd "$cache/gateway-api-1.5.1" || exit
-    [ ! -f standard.yaml ] || exit 0
+    [ ! -f standard-install.yaml ] || exit 0
     address=https://proxy.golang.org/sigs.k8s.io/gateway-api/@v/v1.5.1.zip
     curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output "$$.zip" "$address" ||
         die "cannot download $address: check the network and try again"
     echo "474ff932fcac6660b4dd3ac361917b2ac2cdbb10f7e815028158c4e5c4de87ae  $$.zip" | sha256sum --check --status ||
         die "$address does not have the pinned SHA-256: check your proxy"
-    bsdtar -xOf "$$.zip" '*/config/crd/standard/*.yaml' | sed 's/^apiVersion:/---\n&/' >"$$.yaml" && mv "$$.yaml" standard.yaml && rm "$$.zip"
+    mkdir "$$" && bsdtar -xf "$$.zip" -C "$$" --strip-components 2 '*/config/crd/standard' '*/hack/boilerplate' || exit
+    # The same bytes as the release's file, whose SHA-256 provisioner/components.json has.
+    (cd "$$" && cat hack/boilerplate/boilerplate.sh.txt && printf '#\n# Gateway API Standard channel install\n#\n' &&
+        for file in config/crd/standard/*.yaml; do printf -- '---\n#\n# %s\n#\n' "$file" && cat "$file"; done) >"$$.yaml" || exit
+    mv "$$.yaml" standard-install.yaml && rm -r "$$" "$$.zip"
 )
 
 # kubernetes_release VARIABLE VERSION BUILD SERVER NODE CLIENT: the last three are the SHA-256 sums of its packages. If the

@@ -213,16 +213,22 @@ fn write_lock(lock: &Lock, path: &Path) -> std::io::Result<()> {
     file.finish()
 }
 
-/// The components that are out of support or have a known fault.
+/// The components that are out of support, have a known fault, or have not run.
 fn advisories(items: &[Item]) -> Vec<String> {
     let versions = items
         .iter()
         .map(|it| (it.name.clone(), it.version.clone()))
         .collect();
     let today = timestamp::date(SystemTime::now());
-    components::among(&versions)
-        .filter_map(|(it, version)| it.advisory(version, &today))
-        .collect()
+    let among = || components::among(&versions);
+    let mut warnings =
+        Vec::from_iter(among().filter_map(|(it, version)| it.advisory(version, &today)));
+    let untested = Vec::from_iter(among().filter_map(|(it, version)| it.untested(version)));
+    if !untested.is_empty() {
+        warnings.push(format!("these versions have not run with Gatehouse, so try the bundle on one cluster first: {}", untested.join(", ")));
+    }
+    warnings.extend(components::outdated_list(SystemTime::now()));
+    warnings
 }
 
 fn downloads(args: &CreateArgs) -> anyhow::Result<Downloads> {

@@ -51,6 +51,8 @@ pub(super) struct Internet {
 pub(super) enum Failure {
     /// A later attempt may do better.
     Passing(anyhow::Error),
+    /// The server says that there is no such file.
+    Absent(anyhow::Error),
     Final(anyhow::Error),
 }
 
@@ -138,7 +140,7 @@ impl Downloads {
         Ok(text)
     }
 
-    /// A short text that is not kept. `None` if the server refuses it for good, or there is no internet.
+    /// A short text that is not kept. `None` if the server does not have it, or there is no internet.
     pub(super) async fn text_if_exists(&self, address: &str) -> Result<Option<String>> {
         match &self.internet {
             Some(internet) => if_exists(async || internet.short(address).await).await,
@@ -205,7 +207,9 @@ impl Downloads {
                     pause(&mut failures).await;
                     continue;
                 }
-                Err(Failure::Passing(error) | Failure::Final(error)) => return Err(error),
+                Err(Failure::Passing(error) | Failure::Absent(error) | Failure::Final(error)) => {
+                    return Err(error);
+                }
             }
             let found = sum(&part)?;
             if found == sha256 {
@@ -309,6 +313,8 @@ impl Internet {
         Err(
             if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
                 Failure::Passing(error)
+            } else if status == StatusCode::NOT_FOUND {
+                Failure::Absent(error)
             } else {
                 Failure::Final(error)
             },
@@ -380,17 +386,19 @@ pub(super) async fn retry<T>(request: impl AsyncFn() -> Result<T, Failure>) -> R
         match request().await {
             Ok(value) => return Ok(value),
             Err(Failure::Passing(_)) if failures < ATTEMPTS => pause(&mut failures).await,
-            Err(Failure::Passing(error) | Failure::Final(error)) => return Err(error),
+            Err(Failure::Passing(error) | Failure::Absent(error) | Failure::Final(error)) => {
+                return Err(error);
+            }
         }
     }
 }
 
-/// As [`retry`], with `None` for a final refusal such as 404.
+/// As [`retry`], with `None` for 404. Any other refusal, such as a rate limit's 403, says nothing about the file.
 pub(super) async fn if_exists<T>(
     request: impl AsyncFn() -> Result<T, Failure>,
 ) -> Result<Option<T>> {
     retry(async || match request().await {
-        Err(Failure::Final(_)) => Ok(None),
+        Err(Failure::Absent(_)) => Ok(None),
         other => other.map(Some),
     })
     .await

@@ -236,8 +236,19 @@ fn failure(error: OciDistributionError) -> Failure {
         | OciDistributionError::UnauthorizedError { .. } => true,
         _ => false,
     };
+    let is_absent = match &error {
+        OciDistributionError::ServerError { code, .. } => *code == 404,
+        OciDistributionError::RegistryError { envelope, .. } => envelope.errors.iter().any(|it| {
+            matches!(
+                it.code,
+                OciErrorCode::ManifestUnknown | OciErrorCode::NameUnknown | OciErrorCode::NotFound
+            )
+        }),
+        other => matches!(other, OciDistributionError::ImageManifestNotFoundError(_)),
+    };
     match is_transient {
         true => Failure::Passing(error.into()),
+        false if is_absent => Failure::Absent(error.into()),
         false => Failure::Final(error.into()),
     }
 }

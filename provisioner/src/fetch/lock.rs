@@ -145,9 +145,11 @@ impl Lock {
                     "every cluster needs {name}, so it cannot be left out"
                 ));
             }
-            (NONE, Inclusion::OnRequest) | (DEFAULT, Inclusion::Always | Inclusion::Optional) => {
+            (NONE, Inclusion::OnRequest) => {
+                self.versions.remove(name);
                 self.overrides.remove(name)
             }
+            (DEFAULT, Inclusion::Always | Inclusion::Optional) => self.overrides.remove(name),
             _ => self.overrides.insert(name.to_owned(), value.to_owned()),
         };
         Ok(())
@@ -162,6 +164,19 @@ impl Lock {
         Kubernetes::Minor(locked.unwrap_or_else(components::default_kubernetes).minor)
     }
 
+    /// A warning for each component that these versions would take back, although no override asks for that.
+    pub(super) fn downgrades(&self, versions: &BTreeMap<String, String>) -> Vec<String> {
+        let downgrade = |(name, new): (&String, &String)| {
+            let old = self
+                .versions
+                .get(name)
+                .filter(|_| !self.overrides.contains_key(name))?;
+            (Version::parse(new).ok()? < Version::parse(old).ok()?)
+                .then(|| format!("{name} goes back from {old} in the lock file to {new}"))
+        };
+        versions.iter().filter_map(downgrade).collect()
+    }
+
     /// By component. Within a minor version, none is older than last time.
     pub(super) fn choices(&self, kubernetes: Version) -> Result<BTreeMap<String, Choice>, String> {
         let mut choices = BTreeMap::new();
@@ -170,7 +185,8 @@ impl Lock {
                 components::named(&name).is_some_and(|it| it.download == Inclusion::OnRequest);
             let choice = match self.overrides.get(&name).map(String::as_str) {
                 Some(NONE) => continue,
-                None if is_on_request => continue,
+                // Clusters may use what an earlier default included.
+                None if is_on_request && !self.versions.contains_key(&name) => continue,
                 None if name == "kubernetes" => Choice::Exactly(default),
                 None | Some(DEFAULT) => {
                     Version::parse(&default).map_or(Choice::Exactly(default), Choice::AtLeast)
@@ -251,7 +267,12 @@ mod tests {
 
     #[test]
     fn add_ons_can_be_named_and_left_out() {
-        assert_eq!(choice(&[], "1", "linkerd"), None);
+        let new = Lock::new(Architecture::Amd64)
+            .choices(at(1, 37, 0))
+            .unwrap();
+        assert!(!new.contains_key("linkerd") && !new.contains_key("ingress-nginx"));
+        // An earlier default included it.
+        assert!(choice(&[], "1", "ingress-nginx").is_some());
         assert!(choice(&[("linkerd", DEFAULT)], "1", "linkerd").is_some());
         assert_eq!(
             choice(&[("linkerd", DEFAULT), ("linkerd", NONE)], "1", "linkerd"),

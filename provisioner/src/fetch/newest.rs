@@ -6,6 +6,7 @@ use anyhow::Result;
 use config::cluster::Version;
 
 use super::{Downloads, image, sum_of};
+use crate::model::stack::components;
 use crate::model::stack::official::{self, Architecture, Place};
 
 /// Projects sometimes skip a number.
@@ -19,6 +20,9 @@ pub(super) async fn patch(
     oldest: Version,
     architecture: Architecture,
 ) -> Result<Version> {
+    if has_known_sum(name, oldest, architecture) {
+        return Ok(oldest);
+    }
     let mut newest = oldest;
     for step in 1..=MAX_STEPS {
         let patch = oldest.patch.saturating_add(step);
@@ -31,6 +35,46 @@ pub(super) async fn patch(
         }
     }
     Ok(newest)
+}
+
+/// Whether the provisioner has a release's checksum. Its other patches can be found only through a rate-limited API.
+fn has_known_sum(name: &str, version: Version, architecture: Architecture) -> bool {
+    let versions = BTreeMap::from([(name.to_owned(), version.to_string())]);
+    let is_known = |place: &Place| matches!(place, Place::Files(files) if files.iter().any(|it| it.sha256.is_some()));
+    official::releases(&versions, architecture)
+        .iter()
+        .any(|it| is_known(&it.place))
+}
+
+/// A warning for each version whose project has released the next minor version, and so no longer patches it.
+pub(super) async fn abandoned_series(
+    downloads: &Downloads,
+    versions: &BTreeMap<String, String>,
+    architecture: Architecture,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for component in components::all()
+        .iter()
+        .filter(|it| it.is_abandoned_with_next_minor)
+    {
+        let name = &component.name;
+        let Some(version) = versions.get(name).and_then(|it| Version::parse(it).ok()) else {
+            continue;
+        };
+        let next = Version {
+            minor: version.minor.saturating_add(1),
+            patch: 0,
+            ..version
+        };
+        match exists(downloads, name, next, architecture).await {
+            Ok(false) => {}
+            Ok(true) => warnings.push(format!(
+                "{name} {version} gets no more patches, because {next} is released: look for a Gatehouse release that supports it"
+            )),
+            Err(error) => warnings.push(format!("cannot find out whether {name} {version} still gets patches: {error:#}")),
+        }
+    }
+    warnings
 }
 
 async fn exists(

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use agent::sha256;
 use anyhow::Context as _;
 pub(crate) use checked::Checked;
-pub(crate) use create::{Created, check_output, create, header};
+pub(crate) use create::{Created, check_output, create, header, recreate};
 pub(crate) use linkage::Linkage;
 pub(crate) use manifest::{Item, MANIFEST, check_word};
 pub(crate) use place::ItemReader;
@@ -162,10 +162,7 @@ impl Bundle {
         let mut copy = tempfile::tempfile()?;
         io::copy(&mut self.reader(item)?, &mut copy)?;
         copy.rewind()?;
-        let mut bytes = Vec::new();
-        let exists = layers::extract(copy, |it| it == Path::new(name), &mut bytes)?;
-        anyhow::ensure!(exists, "it has no /{name}");
-        String::from_utf8(bytes).with_context(|| format!("/{name} is not UTF-8"))
+        layers::text(copy, name)
     }
 
     /// Holds every item against its SHA-256, and looks for what no manifest names. Reads everything once.

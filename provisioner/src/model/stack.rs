@@ -6,7 +6,7 @@ mod flags;
 pub mod ingress;
 pub mod mutual_tls;
 pub mod official;
-mod pairs;
+pub(crate) mod pairs;
 mod parts;
 pub mod steps;
 

@@ -166,7 +166,8 @@ impl Bundle {
         }
         let mut sources = Sources::find(Release::Newer, &Kubernetes::Current.directory()?)?;
         let version = parts::GATEWAY_API;
-        let definitions = parts::downloaded(&format!("gateway-api-{version}/standard.yaml"))?;
+        let definitions =
+            parts::downloaded(&format!("gateway-api-{version}/standard-install.yaml"))?;
         sources.programs.insert(
             format!("gateway-api/{version}/manifests/gateway-api.yaml"),
             definitions,

@@ -9,15 +9,16 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use harness::cluster::bundle;
 use harness::cluster::images::Image;
 use harness::cluster::makers::{Makers, Stock};
+use harness::cluster::{bundle, parts};
 use harness::program;
 use harness::servers::backend::{Backend, Conversation};
 use harness::tool::{Output, Tool};
 use serde_json::Value;
 
 const KUBERNETES: &str = "1.37.2";
+const TEMPLATE: &str = include_str!("../../src/bin/ingress/nginx.ingress.tmpl");
 
 /// The mirrors, and a folder with the provisioner and what is installed with it.
 struct Scene {
@@ -34,6 +35,10 @@ fn made_up(name: &str) -> Vec<u8> {
         bytes.extend(name.as_bytes());
     }
     bytes
+}
+
+fn with_template(name: &str, template: &str) -> Image {
+    Image::new(name, &[]).file("/nginx.ingress.tmpl", template, 0o644)
 }
 
 fn provisioner(folder: &Path, arguments: &[&str]) -> Output {
@@ -58,9 +63,14 @@ impl Scene {
             }
         }
         let list = provisioner(folder.path(), &["bundle", "list", KUBERNETES, "--json"]);
+        let definitions = format!("gateway-api-{}/standard-install.yaml", parts::GATEWAY_API);
         let stock = Stock {
-            program: &|item| Ok(made_up(item)),
-            image: &|item, file| Image::new(item, &[]).save(file),
+            program: &|item| match item {
+                // The provisioner knows its checksum.
+                "manifests/gateway-api.yaml" => Ok(fs::read(parts::downloaded(&definitions)?)?),
+                _ => Ok(made_up(item)),
+            },
+            image: &|item, file| with_template(item, TEMPLATE).save(file),
         };
         let list = serde_json::from_str(&list.stdout).unwrap();
         let makers = Makers::start(folder.path(), &list, &stock).unwrap();
@@ -233,6 +243,76 @@ fn each_run_takes_the_newest_patch_and_keeps_overrides_and_a_locked_one_repeats(
             .create_with(&[other], &files, "other.tar")
             .stderr
             .contains("--binaries")
+    );
+}
+
+#[test]
+fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
+    let scene = Scene::new();
+    let files = scene.makers.files();
+    let publish = |version: &str, template: &str| {
+        let image = scene.at("image.tar");
+        with_template("f5", template).save(&image).unwrap();
+        let reference = format!("docker.io/nginx/nginx-ingress:{version}");
+        scene.makers.push(&reference, &image).unwrap();
+    };
+    publish("5.5.5", TEMPLATE);
+    publish(
+        "5.6.0",
+        &TEMPLATE.replace(" Host $host;", " Host {{$vhost}};"),
+    );
+    let output = scene.create(&files, "default.tar");
+    well(&output);
+    assert!(
+        !fs::read_to_string(scene.at("access.log"))
+            .unwrap()
+            .contains("api.github.com")
+    );
+    assert!(
+        !output.stdout.contains("ingress-nginx"),
+        "{}",
+        output.stdout
+    );
+    for warning in [
+        "nginx-ingress 5.5.5 (5.5.4 has run)",
+        "gets no more patches, because 5.6.0 is released",
+    ] {
+        assert!(output.stderr.contains(warning), "{}", output.stderr);
+    }
+    for (choice, reason) in [
+        (
+            "--with=nginx-ingress=5.6",
+            "has `proxy_set_header Host {{$vhost}}`",
+        ),
+        ("--with=traefik=3.8.0", "needs the Gateway API 1.6.1"),
+    ] {
+        let output = scene.create_with(&[choice], &files, "rejected.tar");
+        assert!(output.stderr.contains(reason), "{}", output.stderr);
+        assert!(!scene.at("rejected.tar").exists());
+    }
+}
+
+#[test]
+fn a_refusal_is_not_taken_for_a_missing_patch() {
+    let scene = Scene::new();
+    let address = scene.makers.address.port(80);
+    let _refusing = Backend::start(address, |conversation| {
+        conversation.request()?;
+        conversation
+            .send("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+    })
+    .unwrap();
+    let output = scene.create_with(
+        &["--kubernetes", KUBERNETES],
+        &format!("http://{address}"),
+        "bundle.tar",
+    );
+    assert!(
+        output
+            .stderr
+            .contains("cannot look for the newest patch of"),
+        "{}",
+        output.stderr
     );
 }
 

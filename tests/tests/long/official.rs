@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::cluster::Version;
 use harness::checks::Checks;
 use harness::cluster::bundle;
 use harness::cluster::images::Image;
@@ -187,7 +186,7 @@ fn official_releases_become_a_current_cluster() {
     let mut with = Vec::new();
     for release in list["releases"].as_array_mut().unwrap() {
         let component = release["component"].as_str().unwrap().to_owned();
-        if component == "linkerd" {
+        if ["linkerd", "ingress-nginx"].contains(&component.as_str()) {
             with.push(format!(
                 "--with={component}={}",
                 release["version"].as_str().unwrap()
@@ -199,13 +198,6 @@ fn official_releases_become_a_current_cluster() {
             && component != "kubernetes"
             && component != "flannel"
         {
-            // Nothing is called tested that is newer than what this runs, except etcd 3.6, which no package has.
-            let tested = release["tested"].as_str().unwrap();
-            let [used, tested] = [version, tested].map(|it| Version::parse(it).unwrap());
-            assert!(
-                used >= tested || component == "etcd",
-                "{component} {version}"
-            );
             let items = release["items"].as_array_mut().unwrap();
             items.retain(|it| it != "etcdutl");
             let listed = release["version"].as_str().unwrap();

@@ -6,11 +6,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use agent::sha256::Sum;
+use config::cluster::IngressController;
 use daemon::files::Replacement;
 
 use super::layers;
 use super::manifest::{self, Item, MANIFEST};
 use super::releases::{Found, LeftOut, ORDINARY, Source};
+use crate::model::render::ingress::template;
+use crate::model::stack::ingress;
 
 /// What was made.
 #[derive(Clone, Debug)]
@@ -43,6 +46,19 @@ pub(crate) enum CreateError {
 /// # Errors
 /// Releases lack a licence, two items have one name, there is nothing to pack, or a file cannot be read or written.
 pub(crate) fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
+    pack(folder, output, inexact_template)
+}
+
+/// As [`create`], for releases that made a bundle before. Clusters may run it, so F5's template is not checked.
+pub(crate) fn recreate(folder: &Path, output: &Path) -> Result<Created, CreateError> {
+    pack(folder, output, |_| None)
+}
+
+fn pack(
+    folder: &Path,
+    output: &Path,
+    fault_of: fn(&Source) -> Option<String>,
+) -> Result<Created, CreateError> {
     check_output(output)?;
     refuse_inside(folder, output)?;
     let mut found = Found::default();
@@ -55,6 +71,9 @@ pub(crate) fn create(folder: &Path, output: &Path) -> Result<Created, CreateErro
     let items: Vec<Item> = found.sources.iter().map(|it| it.item.clone()).collect();
     found.faults.extend(manifest::faults(&items));
     found.faults.extend(foreign_images(&found.sources));
+    found
+        .faults
+        .extend(found.sources.iter().filter_map(fault_of));
     if items.is_empty() && found.faults.is_empty() {
         found.faults.push(format!(
             "{} contains no binaries or images under COMPONENT/VERSION",
@@ -77,6 +96,22 @@ pub(crate) fn create(folder: &Path, output: &Path) -> Result<Created, CreateErro
         items,
         left_out: found.left_out,
     })
+}
+
+/// Why the template in F5's image cannot be patched exactly, if this is that image.
+fn inexact_template(source: &Source) -> Option<String> {
+    let Item { name, version, .. } = &source.item;
+    if name != ingress::image(IngressController::F5) {
+        return None;
+    }
+    let check = || {
+        let text = layers::text(File::open(&source.path)?, template::FILE)?;
+        template::check(&text).map_err(anyhow::Error::msg)
+    };
+    let error = check().err()?;
+    Some(format!(
+        "{name} of version {version}: {error:#}. Use the version of nginx-ingress that `provisioner bundle list` shows"
+    ))
 }
 
 /// Images that the hosts of these binaries cannot run, such as those that `docker save` writes on an Arm laptop.

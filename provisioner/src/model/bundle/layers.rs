@@ -104,6 +104,14 @@ fn parts(place: &Place) -> Result<Parts> {
     Err(anyhow!("its indexes nest more than {DEEPEST_INDEX} deep"))
 }
 
+/// The text of a file in an image's root directory.
+pub(super) fn text(image: File, name: &str) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    let exists = extract(image, |it| it == Path::new(name), &mut bytes)?;
+    anyhow::ensure!(exists, "it has no /{name}");
+    String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("/{name} is not UTF-8"))
+}
+
 #[cfg(test)]
 mod tests {
     use flate2::Compression;

@@ -1,6 +1,7 @@
 //! Finds a missing item under the name that its upstream release gave it.
 
 use super::Bundle;
+use crate::model::stack::components::{self, Inclusion};
 
 impl Bundle {
     /// The names of missing items, each with the item that was probably meant.
@@ -11,7 +12,16 @@ impl Bundle {
                     "{wanted} (rename {} in the release of {}, and create the bundle again)",
                     found.name, found.component
                 ),
-                None => wanted.to_owned(),
+                None => match components::all()
+                    .iter()
+                    .find(|it| it.items().any(|item| item == wanted))
+                {
+                    Some(it) if it.download == Inclusion::OnRequest => format!(
+                        "{wanted} (create the bundle with `--with {}=default`)",
+                        it.name
+                    ),
+                    _ => wanted.to_owned(),
+                },
             };
         let described: Vec<String> = missing.iter().map(|it| describe(it.as_ref())).collect();
         described.join(", ")

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use std::time::{Duration, SystemTime};
 
 use config::cluster::Version;
 use serde::Deserialize;
@@ -25,6 +26,12 @@ pub(crate) struct Component {
     pub download: Inclusion,
     /// The newest version that has run in a cluster. `None`: only a test double has.
     pub tested: Option<String>,
+    /// The newest patches of older minor versions that have run.
+    #[serde(default)]
+    also_tested: Vec<String>,
+    /// Whether its project patches only its newest minor version.
+    #[serde(default)]
+    pub is_abandoned_with_next_minor: bool,
     /// The cells of the support matrix.
     #[serde(default, rename = "automated")]
     _automated: String,
@@ -62,6 +69,13 @@ pub(crate) struct Fault {
     /// It can break a cluster, so a plan warns too.
     #[serde(default)]
     pub is_disruptive: bool,
+    /// No version without it has run, so the default may have it.
+    #[serde(default)]
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the check of the defaults reads it")
+    )]
+    has_no_tested_fix: bool,
     reason: String,
     advice: String,
 }
@@ -82,6 +96,9 @@ pub(crate) enum Source {
     Files {
         address: String,
         sums: String,
+        /// The file's SHA-256 by version, where `sums` is a rate-limited API. It is asked only for other versions.
+        #[serde(default)]
+        sha256: BTreeMap<String, String>,
     },
     Image(String),
     ProgramOfImage(String),
@@ -89,19 +106,30 @@ pub(crate) enum Source {
 
 #[derive(Deserialize)]
 struct File {
+    /// The day on which the defaults, dates and faults were last compared with their projects'.
+    checked: String,
     components: Vec<Component>,
 }
 
-static ALL: LazyLock<Vec<Component>> = LazyLock::new(|| {
+static FILE: LazyLock<File> = LazyLock::new(|| {
     let file: File =
         serde_json::from_str(include_str!("../../../components.json")).expect("the tests parse it");
     #[cfg(test)]
     let file = tests::with_example(file);
-    file.components
+    file
 });
 
 pub(crate) fn all() -> &'static [Component] {
-    &ALL
+    &FILE.components
+}
+
+/// A warning if this list is too old to know the current releases and faults.
+pub(crate) fn outdated_list(now: SystemTime) -> Option<String> {
+    const MAX_AGE: Duration = Duration::from_secs(90 * 86_400);
+    let checked = &FILE.checked;
+    (*checked < daemon::timestamp::date(now - MAX_AGE)).then(|| {
+        format!("this provisioner knows the releases and faults of {checked}, which is more than 90 days ago: upgrade Gatehouse")
+    })
 }
 
 pub(crate) fn named(name: &str) -> Option<&'static Component> {
@@ -151,6 +179,28 @@ impl Component {
             .filter(applies)
             .map(|it| (it, describe(it)))
             .collect()
+    }
+
+    /// How a version goes beyond those that have run with Gatehouse, if it does. An older patch of a tested version does not.
+    pub(crate) fn untested(&self, version: &str) -> Option<String> {
+        let name = &self.name;
+        let Some(newest) = &self.tested else {
+            return Some(format!("{name} {version} (only a test double has run)"));
+        };
+        let found = numbers(version);
+        let is_same_minor = |tested: &&String| {
+            numbers(tested)
+                .zip(found)
+                .is_some_and(|(it, found)| (it.major, it.minor) == (found.major, found.minor))
+        };
+        let same_minor = self.also_tested.iter().chain([newest]).find(is_same_minor);
+        let has_run = version == newest || same_minor.is_some_and(|it| found <= numbers(it));
+        (!has_run).then(|| {
+            format!(
+                "{name} {version} ({} has run)",
+                same_minor.unwrap_or(newest)
+            )
+        })
     }
 
     /// Why a version should be replaced, on the day `today` (`2026-12-31`).
@@ -235,11 +285,53 @@ mod tests {
     }
 
     #[test]
+    fn the_minor_version_of_every_default_that_a_bundle_gets_unasked_has_run() {
+        // pause is a few lines that sleep, and exists only as an image.
+        let unasked = all().iter().filter(|it| {
+            it.download != Inclusion::OnRequest && !["pause", "example"].contains(&&*it.name)
+        });
+        assert_eq!(
+            Vec::from_iter(unasked.filter_map(|it| {
+                it.untested(&format!("{}.0", it.default.rsplit_once('.').unwrap().0))
+            })),
+            [""; 0]
+        );
+    }
+
+    #[test]
+    fn a_later_patch_and_another_minor_version_are_untested() {
+        let untested = |version| named("kubernetes").unwrap().untested(version);
+        assert_eq!(untested("1.34.1"), None);
+        assert_eq!(
+            untested("1.34.4").unwrap(),
+            "kubernetes 1.34.4 (1.34.3 has run)"
+        );
+        assert!(
+            untested("1.35.0").is_some()
+                && untested("1.99.0").is_some()
+                && untested("main").is_some()
+        );
+    }
+
+    #[test]
+    fn the_list_is_outdated_after_90_days() {
+        let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(number * 86_400);
+        let checked = (20_000..40_000)
+            .find(|it| daemon::timestamp::date(day(*it)) == FILE.checked)
+            .unwrap();
+        assert_eq!(outdated_list(day(checked + 90)), None);
+        assert!(outdated_list(day(checked + 91)).is_some());
+    }
+
+    #[test]
     fn no_default_has_a_known_fault_and_every_date_is_one() {
         for component in all() {
             for minor in [32, 34, 37] {
                 assert!(
-                    component.faults(component.default_for(minor)).is_empty(),
+                    component
+                        .faults(component.default_for(minor))
+                        .iter()
+                        .all(|it| it.0.has_no_tested_fix),
                     "{}",
                     component.name
                 );

@@ -80,6 +80,9 @@ pub struct Download {
     pub address: String,
     /// The file that has its SHA-256.
     pub sums: String,
+    /// Its SHA-256, if this provisioner knows it. `sums` is not requested then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sha256: Option<&'static str>,
 }
 
 impl Download {
@@ -179,7 +182,11 @@ impl Release {
         let mut items = Vec::from_iter(artifact.items.iter().map(String::as_str));
         items.retain(|it| *it != "etcdutl" || super::needs_etcdutl(version));
         let place = match &artifact.source {
-            Source::Files { address, sums } => {
+            Source::Files {
+                address,
+                sums,
+                sha256,
+            } => {
                 let each = if address.contains("{item}") {
                     &items[..]
                 } else {
@@ -188,6 +195,7 @@ impl Release {
                 let download = |item: &&str| Download {
                     address: filled(address, item),
                     sums: filled(sums, item),
+                    sha256: sha256.get(version).map(String::as_str),
                 };
                 Place::Files(each.iter().map(download).collect())
             }

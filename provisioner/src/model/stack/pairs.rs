@@ -17,6 +17,14 @@ const WITH_NFTABLES: u16 = 31;
 /// The first minor release of Kubernetes that Linkerd runs with (linkerd/linkerd2, `pkg/k8s/api.go`).
 const OLDEST_FOR_LINKERD: u16 = 31;
 
+/// Why Traefik would serve no route with this version of the Gateway API, although it reports itself healthy (traefik/traefik#12321).
+pub(crate) fn gateway_mismatch(traefik: Option<&str>, api: Option<&str>) -> Option<String> {
+    let (traefik, api) = traefik.zip(api)?;
+    (numbers(traefik)? >= at(3, 8, 0) && numbers(api)? < at(1, 6, 1)).then(|| {
+        format!("Traefik {traefik} needs the Gateway API 1.6.1 or newer, not {api}: create the bundle with `--with gateway-api=1.6`, or use Traefik 3.7")
+    })
+}
+
 /// Everything that is wrong with a stack.
 pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
     let mut wrong = Vec::new();
@@ -108,6 +116,13 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
     {
         wrong.push(format!(
             "`gateway` needs F5's ingress controller 4.0.1 or newer, not {text}"
+        ));
+    }
+    if spec.gateway != Gateway::Off {
+        let text = |item| stack.versions.get(item).map(String::as_str);
+        wrong.extend(gateway_mismatch(
+            text("images/traefik.tar"),
+            text("manifests/gateway-api.yaml"),
         ));
     }
     if stack.linkerd && (kubernetes.minor < OLDEST_FOR_LINKERD || stack.runtime == Runtime::Docker)

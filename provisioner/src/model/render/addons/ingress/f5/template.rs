@@ -137,6 +137,46 @@ pub(super) fn revision() -> String {
     )
 }
 
+/// The headers that the patches change, with the only value that they recognise.
+const HEADERS: [(&str, &str); 4] = [
+    ("X-Real-IP", "$remote_addr"),
+    ("Host", "$host"),
+    ("X-Forwarded-For", "$proxy_add_x_forwarded_for"),
+    ("X-Forwarded-Port", "$server_port"),
+];
+
+/// Checks that [`patch`] changes every location. Its texts also occur inside other directives, so that it can succeed although it
+/// misses one. Here each header must be set by whole directives with the known value, once for each `X-Real-IP`.
+///
+/// # Errors
+/// Names the first directive that differs.
+pub fn check(template: &str) -> Result<(), String> {
+    patch(template)?;
+    for module in ["proxy", "grpc"] {
+        let mut locations = None;
+        for (header, value) in HEADERS {
+            let start = format!("{module}_set_header {header} ");
+            let values = template
+                .split(&start)
+                .skip(1)
+                .map(|rest| rest.split([';', '\n']).next().unwrap_or_default());
+            if let Some(other) = values.clone().find(|it| *it != value) {
+                return Err(format!(
+                    "/{FILE} has `{start}{other}`, and only the value `{value}` can be patched"
+                ));
+            }
+            let count = values.count();
+            let expected = *locations.get_or_insert(count.max(usize::from(module == "proxy")));
+            if count != expected {
+                return Err(format!(
+                    "/{FILE} has `{start}{value}` {count} times instead of {expected}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Patches the image's template.
 ///
 /// # Errors
@@ -173,6 +213,41 @@ mod tests {
             let patched = patch(&format!("{required}\ndirective {action};")).unwrap();
             assert!(!patched.contains(&action), "{value}");
             assert!(patched.contains(&format!("directive {{{{range split {value} ")));
+        }
+    }
+
+    #[test]
+    fn a_header_that_is_set_in_another_way_is_rejected_although_the_patch_applies() {
+        let directives =
+            HEADERS.map(|(header, value)| format!("proxy_set_header {header} {value};"));
+        let others = "if $location.Websocket Connection $connection_upgrade; proxy_set_header X-Forwarded-Host $host;";
+        let template = format!("{}\n{others}", directives.join("\n"));
+        check(&template).unwrap();
+        let conditional =
+            template.replace(" Host $host;", " Host {{if $a}}{{$a}}{{else}}$host{{end}};");
+        assert!(patch(&conditional).is_ok());
+        assert!(
+            check(&conditional)
+                .unwrap_err()
+                .contains("`proxy_set_header Host {{if")
+        );
+        for directive in directives {
+            assert!(
+                check(&template.replace(&directive, "")).is_err(),
+                "{directive}"
+            );
+            assert!(
+                check(&format!("{template}{directive}")).is_err(),
+                "{directive}"
+            );
+            assert!(
+                check(&format!(
+                    "{template}{}",
+                    directive.replace("proxy_set", "grpc_set")
+                ))
+                .is_err(),
+                "{directive}"
+            );
         }
     }
 
