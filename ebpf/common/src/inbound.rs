@@ -1,8 +1,8 @@
 //! Default deny for packets that open a TCP or SCTP connection, and for UDP datagrams that belong to
 //! no tracked flow. Any other packet may be a reply, so nftables judges it.
 //!
-//! One longest-prefix map holds the address ranges, and the first byte of a key says what is looked up. A lookup in it costs
-//! several times one in an array or a hash, so ports and devices have maps of their own, and a flood to an unlisted port avoids it.
+//! One longest-prefix map holds the address ranges, and the first byte of a key says what is looked up. Ports and devices
+//! have maps of their own, so that a flood to an unlisted port needs no lookup in it.
 
 use crate::decide::{Action, Tables, decide_with, flags, is_to_loopback, port_has_sent};
 use crate::packet::Flow;
