@@ -38,10 +38,7 @@ fetch_gateway() (
     mkdir -p "$cache/gateway-api-1.5.1" && cd "$cache/gateway-api-1.5.1" || exit
     [ ! -f standard-install.yaml ] || exit 0
     address=https://proxy.golang.org/sigs.k8s.io/gateway-api/@v/v1.5.1.zip
-    curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output "$$.zip" "$address" ||
-        die "cannot download $address: check the network and try again"
-    echo "474ff932fcac6660b4dd3ac361917b2ac2cdbb10f7e815028158c4e5c4de87ae  $$.zip" | sha256sum --check --status ||
-        die "$address does not have the pinned SHA-256: check your proxy"
+    fetch_pinned "$$.zip" "$address" 474ff932fcac6660b4dd3ac361917b2ac2cdbb10f7e815028158c4e5c4de87ae
     mkdir "$$" && bsdtar -xf "$$.zip" -C "$$" --strip-components 2 '*/config/crd/standard' '*/hack/boilerplate' || exit
     # The same bytes as the release's file, whose SHA-256 provisioner/components.json has.
     (cd "$$" && cat hack/boilerplate/boilerplate.sh.txt && printf '#\n# Gateway API Standard channel install\n#\n' &&

@@ -73,7 +73,7 @@ download() {
             nextest) tool cargo-nextest "$NEXTEST" ;;
             hosts) as_root_x make-host-root ;;
             qemu) qemu_root ;;
-            libvirt) (GATEHOUSE_HOST_RELEASE=bookworm && host_root) && libvirt_root ;;
+            libvirt) (export GATEHOUSE_HOST_RELEASE=bookworm && host_root) && libvirt_root ;;
             parts) build_parts ;;
             promtool) fetch_promtool ;;
             postgres) fetch_packages postgres-15 postgresql-15 postgresql-client-15 ;;
@@ -164,13 +164,18 @@ fetch_promtool() (
     dpkg-deb --fsys-tarfile prometheus_*.deb | tar --extract ./usr/bin/promtool && mv usr/bin/promtool "$target"
 )
 
+# fetch_pinned FILE URL SHA256
+fetch_pinned() {
+    curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output "$1" "$2" ||
+        die "cannot download $2: check the network and try again"
+    echo "$3  $1" | sha256sum --check --status || die "$2 does not have the pinned SHA-256: check your proxy"
+}
+
 # The accessibility checker, from its makers' npm package.
 fetch_axe() (
     unpacked=$cache/axe-core-4.14.1 address=https://registry.npmjs.org/axe-core/-/axe-core-4.14.1.tgz
     [ ! -f "$unpacked/axe.min.js" ] || return 0
-    cd "$scratch" && curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output axe.tgz "$address" || return
-    echo 'e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745  axe.tgz' | sha256sum --check --status ||
-        die "$address does not have the pinned SHA-256: check your proxy"
+    cd "$scratch" && fetch_pinned axe.tgz "$address" e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745 || return
     mkdir -p "$unpacked" && tar -xzf axe.tgz package/axe.min.js && mv package/axe.min.js "$unpacked"
 )
 
@@ -181,9 +186,7 @@ fetch_keycloak() (
     address=https://repo.maven.apache.org/maven2/org/keycloak/keycloak-quarkus-dist/$version/keycloak-quarkus-dist-$version.tar.gz
     mkdir -p "$cache" && exec 5>"$unpacked.lock" && flock 5 || return
     [ ! -d "$unpacked" ] || return 0
-    cd "$scratch" && curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output keycloak.tgz "$address" || return
-    echo '77657f30b7e90d70f727712ce1c967f430fd6a5e9f458d32d8c6df0635345f47  keycloak.tgz' | sha256sum --check --status ||
-        die "$address does not have the pinned SHA-256: check your proxy"
+    cd "$scratch" && fetch_pinned keycloak.tgz "$address" 77657f30b7e90d70f727712ce1c967f430fd6a5e9f458d32d8c6df0635345f47 || return
     mkdir -p "$unpacked.partial" && tar -xzf keycloak.tgz -C "$unpacked.partial" --strip-components 1 && mv "$unpacked.partial" "$unpacked"
 )
 
