@@ -140,7 +140,7 @@ async fn bring(
         Place::Files(files) => {
             let mut wanted: Vec<&str> = release.items.clone();
             for (index, file) in files.iter().enumerate() {
-                let sha256 = match locked(&file.address).or(file.sha256) {
+                let sha256 = match locked(&file.address) {
                     Some(sha256) => sha256.to_owned(),
                     None => published_sum(downloads, file).await?,
                 };
@@ -176,6 +176,11 @@ async fn bring(
 
 /// The SHA-256 that a file's project publishes.
 async fn published_sum(downloads: &Downloads, file: &Download) -> Result<String> {
+    // A directory of downloads that an earlier provisioner filled has the published checksum.
+    let is_stored = downloads.internet().is_none() && downloads.place(&file.sums).exists();
+    if let Some(known) = file.sha256.filter(|_| !is_stored) {
+        return Ok(known.to_owned());
+    }
     let [host, sums_host] =
         [&file.address, &file.sums].map(|it| it.split('/').nth(2).unwrap_or_default());
     let is_mirrored = |host| {

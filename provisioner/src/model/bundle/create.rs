@@ -104,13 +104,11 @@ fn inexact_template(source: &Source) -> Option<String> {
     if name != ingress::image(IngressController::F5) {
         return None;
     }
-    let check = || {
-        let text = layers::text(File::open(&source.path)?, template::FILE)?;
-        template::check(&text).map_err(anyhow::Error::msg)
-    };
-    let error = check().err()?;
+    // An image without a template is still packed, for clusters with another controller. A plan that needs it names it.
+    let text = layers::text(File::open(&source.path).ok()?, template::FILE).ok()?;
+    let error = template::check(&text).err()?;
     Some(format!(
-        "{name} of version {version}: {error:#}. Use the version of nginx-ingress that `provisioner bundle list` shows"
+        "{name} of version {version}: {error}. Use the version of nginx-ingress that `provisioner bundle list` shows"
     ))
 }
 
