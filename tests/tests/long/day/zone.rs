@@ -128,7 +128,7 @@ pub(super) fn check_failover(day: &Day, death: Instant) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(500));
     }
-    println!("the resolver named the dead router for {last_stale:?}");
+    eprintln!("the resolver named the dead router for {last_stale:?}");
     ensure!(
         last_stale < TTL + Duration::from_secs(10),
         "the dead router was named for {last_stale:?}"
