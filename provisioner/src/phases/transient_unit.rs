@@ -21,7 +21,7 @@ pub(super) fn run(
         return Ok(Ok(()));
     }
     let options = format!(
-        "systemd-run --quiet --wait --collect --unit={unit} --property=RuntimeMaxSec={seconds} --setenv=DEBIAN_FRONTEND=noninteractive --"
+        "systemd-run --quiet --wait --collect --unit={unit} --description={unit} --property=RuntimeMaxSec={seconds} --setenv=DEBIAN_FRONTEND=noninteractive --"
     );
     // systemd would expand variables.
     let command = command.iter().map(|it| it.replace('$', "$$"));

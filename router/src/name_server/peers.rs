@@ -3,6 +3,8 @@
 //! Each router asks the others' name servers whether they are ready, and decides alone, so no election or store is involved. A
 //! router that says it is not ready leaves the records at once, and one that is silent after [`MAX_MISSES`] checks in a row. It
 //! returns with its next successful check. A router that has never responded is not listed.
+//!
+//! A router whose file is outdated may not know that it is disabled. It leaves its own records while an enabled router tells it so.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,11 +12,11 @@ use std::time::Duration;
 
 use config::router::ZoneRouter;
 use hickory_resolver::proto::op::{Message, Query};
-use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use hickory_resolver::proto::rr::{Name, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::zone::READY;
+use super::zone::{DISABLED, READY};
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// Long enough for a healthy router in the same region to respond.
@@ -80,15 +82,29 @@ pub(super) fn serving_addresses(routers: &[ZoneRouter], health: &[RouterHealth])
     addresses
 }
 
+/// What another router has said.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PeerReport {
+    pub(super) result: CheckResult,
+    /// Whether its file disables the router that has asked.
+    pub(super) disables_asker: bool,
+}
+
 /// Asks one router for the TXT record `name`.
-pub(super) async fn check(router: SocketAddr, name: Name) -> CheckResult {
-    match timeout(CHECK_TIMEOUT, is_ready(router, name)).await {
-        Ok(Ok(is_ready)) => CheckResult::of(is_ready),
-        Ok(Err(_)) | Err(_) => CheckResult::NoResponse,
+pub(super) async fn check(router: SocketAddr, name: Name) -> PeerReport {
+    let texts = timeout(CHECK_TIMEOUT, ask(router, name)).await;
+    let texts = texts.ok().and_then(Result::ok);
+    let says = |text| texts.iter().flatten().any(|it| it == text);
+    PeerReport {
+        result: match texts {
+            Some(_) => CheckResult::of(says(READY)),
+            None => CheckResult::NoResponse,
+        },
+        disables_asker: says(DISABLED),
     }
 }
 
-async fn is_ready(router: SocketAddr, name: Name) -> io::Result<bool> {
+async fn ask(router: SocketAddr, name: Name) -> io::Result<Vec<String>> {
     let any: IpAddr = match router {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -107,9 +123,11 @@ async fn is_ready(router: SocketAddr, name: Name) -> io::Result<bool> {
         if let Ok(response) = Message::from_vec(&buffer[..length])
             && response.metadata.id == query.metadata.id
         {
-            let says_ready =
-                |data: &RData| matches!(data, RData::TXT(text) if text.to_string() == READY);
-            return Ok(response.answers.iter().any(|it| says_ready(&it.data)));
+            return Ok(response
+                .answers
+                .iter()
+                .map(|it| it.data.to_string())
+                .collect());
         }
     }
 }

@@ -4,15 +4,17 @@ use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
+use anyhow::Context as _;
 use config::router::{ServedZone, ZoneRouter};
+use hickory_resolver::proto::rr::Name;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::limit::ResponseLimit;
 use super::peers::{self, CheckResult, RouterHealth};
-use super::zone::{Transport, Zone, ZoneState};
+use super::zone::{Transport, Zone, ZoneState, readiness_name};
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
 use crate::observe::name_server::QueryOutcome;
@@ -20,9 +22,12 @@ use crate::observe::name_server::QueryOutcome;
 pub(super) struct Responder {
     zone: Zone,
     config: ServedZone,
+    /// What this router asks the others for.
+    check_name: Name,
     /// The addresses of the routers that serve.
     addresses: RefCell<Vec<IpAddr>>,
     is_ready: Cell<bool>,
+    is_stale: Cell<bool>,
     responses: Cell<usize>,
     limit: RefCell<ResponseLimit>,
     control: Arc<Control>,
@@ -35,11 +40,20 @@ impl Responder {
         control: Arc<Control>,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
+        let own = config
+            .routers
+            .iter()
+            .find(|it| config.addresses.contains(&it.check));
         Ok(Self {
+            check_name: readiness_name(
+                config,
+                own.context("`dns.routers` does not list this router")?,
+            )?,
             zone: Zone::new(config)?,
             config: config.clone(),
             addresses: RefCell::new(peers::serving_addresses(&config.routers, &[])),
             is_ready: Cell::new(false),
+            is_stale: Cell::new(false),
             responses: Cell::new(0),
             limit: RefCell::new(ResponseLimit::new(Instant::now())),
             control,
@@ -63,6 +77,7 @@ impl Responder {
             rotation: self.responses.replace(self.responses.get().wrapping_add(1)),
             is_ready: self.is_ready.get(),
             challenges: &snapshot.challenges,
+            is_stale: self.is_stale.get(),
         };
         let response = self.zone.respond(query, transport, &state);
         let outcome = response
@@ -78,20 +93,26 @@ impl Responder {
         let mut health = vec![RouterHealth::default(); routers.len()];
         let mut rounds = interval(peers::INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut is_disabled = false;
         loop {
             rounds.tick().await;
-            self.is_ready.set(is_ready());
+            self.is_ready
+                .set(!std::mem::take(&mut is_disabled) && is_ready());
+            let store = &self.metrics.registry.follow;
+            self.is_stale
+                .set(store.stale_for(SystemTime::now()).is_some());
             let mut checks = JoinSet::new();
             for (index, router) in routers.iter().enumerate() {
                 if self.config.addresses.contains(&router.check) {
                     self.record(&mut health, index, CheckResult::of(self.is_ready.get()));
                 } else {
-                    let check = peers::check(router.check, self.zone.readiness_name().clone());
+                    let check = peers::check(router.check, self.check_name.clone());
                     checks.spawn_local(async move { (index, check.await) });
                 }
             }
-            while let Some(Ok((index, result))) = checks.join_next().await {
-                self.record(&mut health, index, result);
+            while let Some(Ok((index, report))) = checks.join_next().await {
+                is_disabled |= report.disables_asker && routers[index].enabled;
+                self.record(&mut health, index, report.result);
             }
         }
     }

@@ -5,7 +5,8 @@ pub(super) mod tests;
 
 use std::net::IpAddr;
 
-use config::router::ServedZone;
+use aws_lc_rs::digest::{SHA256, digest};
+use config::router::{ServedZone, ZoneRouter};
 use hickory_resolver::proto::ProtoError;
 use hickory_resolver::proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
@@ -13,6 +14,7 @@ use hickory_resolver::proto::op::{
 use hickory_resolver::proto::rr::rdata::{HINFO, NS, SOA, TXT};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_resolver::proto::serialize::binary::BinDecodable;
+use registry_client::hex::to_hex;
 
 use crate::observe::name_server::QueryOutcome;
 use crate::tls::Challenges;
@@ -21,6 +23,8 @@ use crate::tls::Challenges;
 pub(super) const MAX_UDP_BYTES: u16 = 1232;
 /// The text of the readiness record while this router should get clients.
 pub(super) const READY: &str = "ready";
+/// Its second text, for a router that this one's `router.yaml` disables.
+pub(super) const DISABLED: &str = "you are disabled";
 
 /// For the SOA and NS records, and the addresses of the name servers.
 const DELEGATION_TTL: u32 = 3600;
@@ -44,6 +48,8 @@ pub(super) struct ZoneState<'a> {
     pub(super) rotation: usize,
     pub(super) is_ready: bool,
     pub(super) challenges: &'a Challenges,
+    /// Whether this router may lack challenges, because it cannot reach the store.
+    pub(super) is_stale: bool,
 }
 
 pub(super) struct Response {
@@ -56,8 +62,21 @@ pub(super) struct Zone {
     apex: Name,
     soa: SOA,
     name_servers: Vec<(Name, Vec<IpAddr>)>,
+    /// Each name below it is a readiness record.
     readiness: Name,
+    /// The readiness records that the disabled routers ask for.
+    disabled: Vec<Name>,
     ttl: u32,
+}
+
+/// The TXT record for which `asker` queries the other routers. Its first label stands for the asker's name.
+pub(super) fn readiness_name(config: &ServedZone, asker: &ZoneRouter) -> Result<Name, ProtoError> {
+    let hash = digest(&SHA256, asker.name_server.as_str().as_bytes());
+    Name::from_ascii(format!(
+        "{}._ready.{}.",
+        to_hex(&hash.as_ref()[..6]),
+        config.zone
+    ))
 }
 
 impl Zone {
@@ -81,18 +100,17 @@ impl Zone {
             1_209_600,
             300,
         );
+        let disabled = config.routers.iter().filter(|router| !router.enabled);
         Ok(Self {
             readiness: Name::from_ascii(format!("_ready.{apex}"))?,
+            disabled: disabled
+                .map(|router| readiness_name(config, router))
+                .collect::<Result<_, _>>()?,
             apex,
             soa,
             name_servers,
             ttl: u32::try_from(config.ttl.as_secs()).unwrap_or(DELEGATION_TTL),
         })
-    }
-
-    /// The TXT record that tells whether the responding router is ready.
-    pub(super) fn readiness_name(&self) -> &Name {
-        &self.readiness
     }
 
     /// `None` for a message that must get no response, so that two servers cannot be made to answer each other.
@@ -145,8 +163,16 @@ impl Zone {
         if is_transfer || query.query_class() != DNSClass::IN || !self.apex.zone_of(name) {
             return ResponseCode::Refused;
         }
-        response.metadata.authoritative = true;
         let (ttl, values) = self.records(name, kind, state);
+        let is_challenge = kind == RecordType::TXT
+            && name
+                .iter()
+                .any(|label| label.eq_ignore_ascii_case(b"_acme-challenge"));
+        if is_challenge && state.is_stale {
+            // The CA's resolver then asks another router, where it would accept a denial.
+            return ResponseCode::ServFail;
+        }
+        response.metadata.authoritative = true;
         let record = |value| Record::from_rdata(name.clone(), ttl, value);
         response.answers = values.into_iter().map(record).collect();
         if response.answers.is_empty() {
@@ -197,10 +223,13 @@ impl Zone {
                     String::new(),
                 ))],
             ),
-            RecordType::TXT if *name == self.readiness => (
-                0,
-                Vec::from_iter(text(if state.is_ready { READY } else { "not ready" })),
-            ),
+            RecordType::TXT if self.readiness.zone_of(name) => {
+                let readiness = if state.is_ready { READY } else { "not ready" };
+                let texts = [readiness]
+                    .into_iter()
+                    .chain(self.disabled.contains(name).then_some(DISABLED));
+                (0, texts.filter_map(text).collect())
+            }
             RecordType::TXT => {
                 let values = state.challenges.txt_values(&name.to_lowercase().to_ascii());
                 (
@@ -230,7 +259,7 @@ impl Zone {
 fn encode(mut response: Message, max_bytes: usize) -> Option<Response> {
     let mut outcome = match response.metadata.response_code {
         ResponseCode::NoError => QueryOutcome::Answered,
-        ResponseCode::Refused => QueryOutcome::Refused,
+        ResponseCode::Refused | ResponseCode::ServFail => QueryOutcome::Refused,
         _ => QueryOutcome::Invalid,
     };
     let mut bytes = response.to_vec().ok()?;

@@ -11,7 +11,7 @@ pub(crate) enum QueryOutcome {
     Answered,
     /// The resolver has to repeat it over TCP.
     Truncated,
-    /// It is for another zone, or a zone transfer.
+    /// It is for another zone, a zone transfer, or a challenge that this router cannot know.
     Refused,
     Invalid,
 }

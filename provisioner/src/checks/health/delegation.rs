@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use config::net::HostName;
 use config::platform::PlatformSpec;
 use config::ports;
 use config::router::{ZoneRouter, is_in_zone};
 use hickory_resolver::proto::op::{Message, ResponseCode};
-use hickory_resolver::proto::rr::{RData, RecordType};
+use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use serde::Serialize;
 
 use crate::host::dns;
+use crate::model::parallel::all;
 use crate::model::untrusted;
 
 /// The result of the check. It serializes to `dns` in the output of `provisioner platform status --json`.
@@ -53,20 +54,15 @@ fn address_line(name: &str, address: IpAddr) -> RecordLine {
 pub(crate) fn check(spec: &PlatformSpec, resolvers: &[SocketAddr]) -> Report {
     let (zone, servers) = (&spec.edge.dns.zone, spec.name_servers());
     let mut report = Report::default();
-    match delegated_records(zone, &servers, resolvers) {
-        Ok((parent, found)) => {
-            report
-                .problems
-                .extend(difference(&parent, &wanted_records(zone, &servers), &found));
-            report.parent = Some(parent);
-        }
+    match check_parent(zone, &servers, resolvers) {
+        Ok((parent, problems)) => (report.parent, report.problems) = (Some(parent), problems),
         Err(error) => report.warnings.push(format!(
             "the delegation of {zone} could not be checked from this machine: {}",
             untrusted::line(&format!("{error:#}"))
         )),
     }
     let addresses = Vec::from_iter(servers.iter().flat_map(|it| &it.addresses).copied());
-    let responses = crate::model::parallel::all(&addresses, |address| {
+    let responses = all(&addresses, |address| {
         dns::ask_server(
             SocketAddr::new(*address, ports::DNS),
             zone.as_str(),
@@ -87,64 +83,77 @@ pub(crate) fn check(spec: &PlatformSpec, resolvers: &[SocketAddr]) -> Report {
     report
 }
 
-/// The parent zone, and its records for the delegation.
-fn delegated_records(
+/// The parent zone, and what is wrong on any of its name servers.
+fn check_parent(
     zone: &HostName,
     servers: &[ZoneRouter],
     resolvers: &[SocketAddr],
-) -> Result<(String, BTreeSet<RecordLine>)> {
-    let (parent, referral) = ask_parent(zone.as_str(), resolvers)?;
-    let mut found = BTreeSet::new();
-    for record in referral.all_sections() {
-        let name = record.name.to_lowercase().to_ascii();
-        match &record.data {
-            RData::NS(server) if name == format!("{zone}.") => {
-                found.insert(format!("{name} NS {}", server.0.to_lowercase().to_ascii()));
-            }
-            data if is_in_zone(&name, zone) => {
-                found.extend(data.ip_addr().map(|it| address_line(&name, it)))
-            }
-            _ => {}
-        }
-    }
+) -> Result<(String, Vec<String>)> {
+    let (parent, addresses) = parent_servers(zone.as_str(), resolvers)?;
+    let mut outside = BTreeSet::new();
     for server in servers
         .iter()
         .filter(|it| !is_in_zone(it.name_server.as_str(), zone))
     {
         let name = format!("{}.", server.name_server);
-        let addresses = addresses_of(&name, resolvers)?;
-        found.extend(addresses.into_iter().map(|it| address_line(&name, it)));
+        outside.extend(
+            addresses_of(&name, resolvers)?
+                .into_iter()
+                .map(|it| address_line(&name, it)),
+        );
     }
-    Ok((parent, found))
+    let views = all(&addresses, |address| {
+        let ask = |kind| {
+            let response =
+                dns::ask_server(SocketAddr::new(*address, ports::DNS), zone.as_str(), kind).ok()?;
+            matches!(
+                response.metadata.response_code,
+                ResponseCode::NoError | ResponseCode::NXDomain
+            )
+            .then_some(response)
+        };
+        let responses = [ask(RecordType::NS)?]
+            .into_iter()
+            .chain(ask(RecordType::DS));
+        let mut found = outside.clone();
+        found.extend(responses.flat_map(|response| delegation_records(zone, &response)));
+        Some(found)
+    });
+    let views = Vec::from_iter(views.into_iter().flatten());
+    ensure!(!views.is_empty(), "no name server of {parent} responds");
+    let problems = difference(&parent, &wanted_records(zone, servers), &views);
+    Ok((parent, problems))
 }
 
-/// The closest enclosing zone, and the response of its first name server that responds.
-fn ask_parent(zone: &str, resolvers: &[SocketAddr]) -> Result<(String, Message)> {
+/// The NS, DS and glue records in a response of the parent's.
+fn delegation_records(zone: &HostName, response: &Message) -> Vec<RecordLine> {
+    let line = |record: &Record| {
+        let name = record.name.to_lowercase().to_ascii();
+        let is_apex = name == format!("{zone}.");
+        match &record.data {
+            RData::NS(server) if is_apex => {
+                Some(format!("{name} NS {}", server.0.to_lowercase().to_ascii()))
+            }
+            // Validating resolvers would reject the unsigned zone.
+            _ if is_apex && record.record_type() == RecordType::DS => Some(format!("{name} DS")),
+            data if is_in_zone(&name, zone) => data.ip_addr().map(|it| address_line(&name, it)),
+            _ => None,
+        }
+    };
+    response.all_sections().filter_map(line).collect()
+}
+
+/// The closest enclosing zone, and the addresses of its name servers.
+fn parent_servers(zone: &str, resolvers: &[SocketAddr]) -> Result<(String, Vec<IpAddr>)> {
     for parent in zone.match_indices('.').map(|(dot, _)| &zone[dot + 1..]) {
         let names = dns::records(resolvers, parent, RecordType::NS)
             .with_context(|| format!("cannot look up the name servers of {parent}"))?;
-        if names.is_empty() {
-            continue;
+        if !names.is_empty() {
+            let addresses = all(&names, |name| {
+                addresses_of(name, resolvers).unwrap_or_default()
+            });
+            return Ok((parent.to_owned(), addresses.concat()));
         }
-        // The limit bounds the wait where a firewall drops these queries.
-        for name in names.iter().take(2) {
-            for address in addresses_of(name, resolvers)
-                .unwrap_or_default()
-                .into_iter()
-                .take(2)
-            {
-                if let Ok(response) =
-                    dns::ask_server(SocketAddr::new(address, ports::DNS), zone, RecordType::NS)
-                    && matches!(
-                        response.metadata.response_code,
-                        ResponseCode::NoError | ResponseCode::NXDomain
-                    )
-                {
-                    return Ok((parent.to_owned(), response));
-                }
-            }
-        }
-        return Err(anyhow!("no name server of {parent} responds"));
     }
     Err(anyhow!("the resolver knows no zone above it"))
 }
@@ -159,15 +168,18 @@ fn addresses_of(name: &str, resolvers: &[SocketAddr]) -> Result<Vec<IpAddr>> {
     Ok(addresses)
 }
 
-/// What the operator has to change. Pure.
-fn difference(parent: &str, wanted: &[RecordLine], found: &BTreeSet<RecordLine>) -> Vec<String> {
-    let missing = wanted.iter().filter(|it| !found.contains(*it));
-    let surplus = found.iter().filter(|it| !wanted.contains(it));
-    let additions =
-        missing.map(|it| format!("{parent} lacks a record of the delegation: add `{it}`"));
-    let removals = surplus.map(|it| {
+/// What the operator has to change, given the records that each of the parent's name servers has. Pure.
+fn difference(parent: &str, wanted: &[RecordLine], views: &[BTreeSet<RecordLine>]) -> Vec<String> {
+    let missing = wanted
+        .iter()
+        .filter(|it| views.iter().any(|found| !found.contains(*it)));
+    let surplus = BTreeSet::from_iter(views.iter().flatten().filter(|it| !wanted.contains(it)));
+    let additions = missing.map(|it| {
+        format!("a name server of {parent} lacks a record of the delegation: add `{it}`")
+    });
+    let removals = surplus.into_iter().map(|it| {
         format!(
-            "{parent} has a record that leads to no edge host: remove `{}`",
+            "{parent} has a record that does not belong to the delegation: remove `{}`",
             untrusted::line(it)
         )
     });
@@ -188,14 +200,16 @@ mod tests {
         };
         let wanted = wanted_records(&HostName::parse("k.example").unwrap(), &[server]);
         assert_eq!(
-            difference("example", &wanted, &wanted.iter().cloned().collect()),
+            difference("example", &wanted, &[wanted.iter().cloned().collect()]),
             [""; 0]
         );
+        let one_lags = [wanted.iter().cloned().collect(), BTreeSet::new()];
+        assert_eq!(difference("example", &wanted, &one_lags).len(), 2);
         let found = [
             "k.example. NS a.ns.k.example.",
             "a.ns.k.example. A 192.0.2.9",
         ];
-        let changes = difference("example", &wanted, &found.map(str::to_owned).into());
+        let changes = difference("example", &wanted, &[found.map(str::to_owned).into()]);
         assert_eq!(changes.len(), 2);
         assert!(
             changes[0].ends_with("add `a.ns.k.example. A 192.0.2.1`"),

@@ -108,7 +108,7 @@ fn inexact_template(source: &Source) -> Option<String> {
     let text = layers::text(File::open(&source.path).ok()?, template::FILE).ok()?;
     let error = template::check(&text).err()?;
     Some(format!(
-        "{name} of version {version}: {error}. Use the version of nginx-ingress that `provisioner bundle list` shows"
+        "{name} of version {version}: {error}. Use F5's own image, in the version of nginx-ingress that `provisioner bundle list` shows"
     ))
 }
 

@@ -180,18 +180,19 @@ impl Platform {
         !self.record.absent.contains(name)
     }
 
-    /// The node guard's `expose` entries for the router.
-    ///
     /// Clients reach a new router only after the clusters admit it, unless no other router could serve them.
+    fn is_open_to_clients(&self, host: &Host) -> bool {
+        let admitted = &self.record.routers;
+        admitted.contains(&host.address) || admitted.is_disjoint(&self.router_addresses())
+    }
+
+    /// The node guard's `expose` entries for the router.
     pub(super) fn exposed(&self, host: &Host) -> Vec<Value> {
         if !self.has_router(host) {
             return Vec::new();
         }
-        let admitted = &self.record.routers;
-        let is_open =
-            admitted.contains(&host.address) || admitted.is_disjoint(&self.router_addresses());
+        let is_open = self.is_open_to_clients(host);
         let router = &self.source.spec.router.value;
-        // The other routers check port 53, so they list this one only when it is open.
         let has_dns = is_open && self.source.spec.served_dns().is_some();
         let mut public = BTreeSet::from_iter(has_dns.then_some(ports::DNS));
         if is_open {

@@ -114,9 +114,14 @@ pub(crate) fn wait(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
                 .etcd
                 .take_if(|_| site.masters().any(|it| site.host(it).is_err()));
             let mut problems = Vec::from_iter(status.of_hosts().iter().map(Problem::to_string));
-            if !problems.is_empty() {
-                // A missing delegation is the usual reason for a missing certificate.
-                problems.splice(..0, check_delegation(wanted)?.unwrap_or_default().problems);
+            // A missing delegation is the usual reason for a missing certificate.
+            if !problems.is_empty() && let Some(report) = check_delegation(wanted)? {
+                let condition = match report.parent {
+                    None => Some("cannot be checked from here"),
+                    Some(_) => (!report.problems.is_empty()).then_some("is missing or wrong"),
+                };
+                let hint = |it| format!("the zone's delegation {it}, and `provisioner platform check` prints its records");
+                problems.splice(..0, condition.map(hint));
             }
             Ok(problems)
         })

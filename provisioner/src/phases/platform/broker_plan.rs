@@ -163,7 +163,10 @@ impl<'a> Planner<'a> {
     pub(super) fn reinstalled_hosts(&mut self) {
         for host in pool::hosts(&self.platform().source.spec) {
             if self.part.run.reinstalled.contains(&host.name) {
-                let what = format!("set up SSH to the pool's {} again", host.name);
+                let what = format!(
+                    "set up SSH to the pool's {} again, and install its missing packages",
+                    host.name
+                );
                 self.enrol(
                     Phase::Cleanup,
                     &what,
@@ -278,7 +281,10 @@ impl<'a> Planner<'a> {
             }
         }
         for host in pool::to_enrol(&self.platform().source.spec, &newest) {
-            let what = format!("set up SSH to the pool's {}", host.name);
+            let what = format!(
+                "set up SSH to the pool's {}, and install its missing packages",
+                host.name
+            );
             self.enrol(
                 Phase::Broker,
                 &what,

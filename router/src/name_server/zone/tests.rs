@@ -47,6 +47,7 @@ fn respond(message: &[u8], transport: Transport) -> Option<Vec<u8>> {
         rotation: 1,
         is_ready: true,
         challenges: &challenges,
+        is_stale: false,
     };
     let response = Zone::new(&config())
         .unwrap()
@@ -106,6 +107,39 @@ fn a_missing_challenge_is_cached_for_a_second() {
         Transport::Udp,
     );
     assert_eq!(response.authorities[0].ttl, 1);
+}
+
+#[test]
+fn a_router_without_its_store_denies_no_challenge_and_serves_everything_else() {
+    let state = ZoneState {
+        addresses: &["192.0.2.2".parse().unwrap()],
+        rotation: 0,
+        is_ready: true,
+        challenges: &Challenges::default(),
+        is_stale: true,
+    };
+    let code = |name, kind| {
+        let query = query(name, kind).to_vec().unwrap();
+        let response = Zone::new(&config())
+            .unwrap()
+            .respond(&query, Transport::Udp, &state);
+        Message::from_vec(&response.unwrap().bytes)
+            .unwrap()
+            .metadata
+            .response_code
+    };
+    assert_eq!(
+        code("_Acme-Challenge.k8s.example.org.", RecordType::TXT),
+        ResponseCode::ServFail
+    );
+    assert_eq!(
+        code("shop.k8s.example.org.", RecordType::TXT),
+        ResponseCode::NoError
+    );
+    assert_eq!(
+        code("shop.k8s.example.org.", RecordType::A),
+        ResponseCode::NoError
+    );
 }
 
 #[test]

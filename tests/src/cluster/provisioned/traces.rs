@@ -21,7 +21,7 @@ impl Site {
             roots="/ /run /var/lib/containerd /var/lib/docker /var/lib/etcd /var/lib/kubelet"
             find $roots -xdev \( -path /run/gatehouse/kernel -o -path /var/log -o -path /var/tmp -o -path /tmp -o -path '/run/systemd/*' \
                 -o -path /run/user -o -path /run/log -o -path /run/udev -o -path /run/utmp -o -path /var/lib/systemd \
-                -o -path /run/blkid -o -path /run/sshd.pid -o -path /run/motd.dynamic -o -path /run/xtables.lock \
+                -o -path /run/cloud-init -o -path /run/blkid -o -path /run/sshd.pid -o -path /run/motd.dynamic -o -path /run/xtables.lock \
                 -o -path /opt/test-tools -o -path /usr/share -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l\n' \
                 -type f -exec sha256sum {} +
             nft list ruleset

@@ -26,6 +26,9 @@ const OPERATIONS: &[(&str, Operation)] = &[
     zone::ETCD_OUTAGE,
     ("a source is denied", deny_a_source),
     ("a router fails over", fail_over),
+    ("its host is replaced", |day| {
+        zone::replace_edge_host(day, FAILING_EDGE, "edge-4")
+    }),
 ];
 const WORKER_LOSS: (&str, Operation) = ("a worker dies", lose_worker);
 

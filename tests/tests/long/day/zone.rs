@@ -105,6 +105,22 @@ fn resolve_without_etcd(day: &mut Day) -> Result<()> {
     outcome
 }
 
+/// The new host enters the records by itself, and `status` names what the delegation lacks.
+pub(super) fn replace_edge_host(day: &mut Day, dead: &str, new: &str) -> Result<()> {
+    day.platform.replace(dead, new)?;
+    wait::until_ok("the new router to be listed", || check_all_listed(day))?;
+    let status = day
+        .platform
+        .site
+        .provision(&["platform", "status"], 1)?
+        .stdout;
+    for (verb, host) in [("add", new), ("remove", dead)] {
+        let advice = format!("{verb} `{ZONE}. NS {host}.ns.{ZONE}.`");
+        ensure!(status.contains(&advice), "{status}");
+    }
+    Ok(())
+}
+
 /// Fails unless the shop's name leads to every edge host.
 pub(super) fn check_all_listed(day: &Day) -> Result<()> {
     let found = resolve(day, &day.shops[ACME].host_name)?;

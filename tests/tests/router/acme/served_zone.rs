@@ -60,6 +60,15 @@ fn the_wildcard_needs_no_hook_and_a_dead_router_leaves_the_records() {
     lists(&["192.0.2.1", "192.0.2.2"]);
     drop(other);
     lists(&["192.0.2.1"]);
+
+    // Only the second router's file is current, and it disables the first.
+    second.more = second
+        .more
+        .replacen("\"name_server\"", "\"enabled\":false,\"name_server\"", 1);
+    let other = second.start().unwrap();
+    lists(&["192.0.2.2"]);
+    drop(other);
+    lists(&["192.0.2.1"]);
     assert!(
         router
             .moved_metrics()

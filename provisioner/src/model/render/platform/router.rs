@@ -121,7 +121,7 @@ fn config(platform: &Platform, host: &Host) -> String {
     yaml::document(&config)
 }
 
-/// The clusters may reject the router of a host that was left out of a change, so no client is sent there.
+/// No client is sent to a router that the clusters may reject: a new one, or that of a host that was left out of a change.
 fn served_zone(platform: &Platform, dns: &PlatformDns, host: &Host) -> Value {
     let spec = &platform.source.spec;
     let mut own = BTreeSet::from([host.address]);
@@ -143,7 +143,7 @@ fn served_zone(platform: &Platform, dns: &PlatformDns, host: &Host) -> Value {
                 "name_server": router.name_server.as_str(),
                 "addresses": router.addresses,
                 "check": router.check,
-                "enabled": platform.is_present(&host.name),
+                "enabled": platform.is_present(&host.name) && platform.is_open_to_clients(host),
             })
         });
     json!({

@@ -146,6 +146,18 @@ impl Review<'_> {
         let (spec, mut problems) = (&self.source.spec, Vec::new());
         let mut report =
             |field: &str, fatal, what: String| problems.push(Code::InUse.at(field, fatal, what));
+        let differences = edits::differences(self.record, self.fields);
+        let was_served = differences
+            .iter()
+            .any(|it| it.path == "dns.serve" && it.old == Some("true"));
+        if was_served {
+            let zone = &spec.edge.dns.zone;
+            let what = format!(
+                "the edge hosts stop serving {zone}, and no name in it resolves while it is delegated to them: first replace its NS \
+                 records with a wildcard record, and wait for their TTL"
+            );
+            report("dns.serve", false, what);
+        }
         for (account, clusters) in self.grouped(|it| it.account.clone()) {
             if spec.accounts.iter().all(|it| it.name != account) {
                 let clusters = described(&clusters);

@@ -172,7 +172,20 @@ impl World {
                     };
                     match file.path.strip_prefix("/etc/").unwrap_or_default() {
                         "gatehouse/router.yaml" | "gatehouse/store.yaml" => {
-                            drop(RouterConfig::parse(text, path).unwrap())
+                            let dns = RouterConfig::parse(text, path).unwrap().dns;
+                            let enabled = dns
+                                .iter()
+                                .flat_map(|it| &it.routers)
+                                .filter(|it| it.enabled);
+                            let listed = BTreeSet::from_iter(enabled.map(|it| it.check.ip()));
+                            let record = facts
+                                .answer(Record::PATH)
+                                .map(serde_json::from_str::<Record>);
+                            let admitted = record.transpose().unwrap().unwrap_or_default().routers;
+                            assert!(
+                                listed.is_subset(&admitted) || listed.is_disjoint(&admitted),
+                                "DNS lists a router that the clusters do not admit"
+                            );
                         }
                         "gatehouse/broker.yaml" => drop(BrokerConfig::parse(text, path).unwrap()),
                         "gatehouse/plans.yaml" => drop(PlansFile::parse(text, path).unwrap()),

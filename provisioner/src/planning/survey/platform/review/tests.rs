@@ -119,6 +119,25 @@ proptest! {
 }
 
 #[test]
+fn only_the_end_of_the_name_servers_gets_a_warning() {
+    let served = format!("{FILE}dns: {{serve: true}}\n");
+    let mut record = installed();
+    assert_eq!(review(&record, &served, |it| it.problems()), []);
+    apply(&mut record, &served, "ann");
+    assert_eq!(review(&record, &served, |it| it.problems()), []);
+    for text in [
+        FILE.to_owned(),
+        served.replace("serve: true", "serve: false"),
+    ] {
+        let problems = review(&record, &text, |it| it.problems());
+        assert!(
+            matches!(&problems[..], [it] if !it.fatal && it.what.contains("stop serving")),
+            "{problems:?}"
+        );
+    }
+}
+
+#[test]
 fn each_change_is_shown_with_whom_it_concerns() {
     let text = [0, 3, 5, 10].iter().fold(FILE.to_owned(), |text, it| {
         text.replace(EDITS[*it].0, EDITS[*it].1)
