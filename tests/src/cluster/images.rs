@@ -156,7 +156,9 @@ impl Image {
             .busybox(parts)
     }
 
-    fn with_newer_nginx(mut self, parts: &Parts) -> Self {
+    /// Replaces NGINX with one that has `http2 on`, as the current releases of both controllers do.
+    #[must_use]
+    pub fn with_newer_nginx(mut self, parts: &Parts) -> Self {
         let usr = parts.root(Release::Stable).with_file_name("nginx/usr");
         let libraries = [
             "c.so.6",

@@ -217,7 +217,7 @@ fn official_releases_become_a_current_cluster() {
             let image = match item {
                 "images/pause.tar" => Image::pause(&parts)?,
                 "images/dns.tar" => Image::dns(&parts)?,
-                "images/ingress.tar" => Image::ingress(&parts)?,
+                "images/ingress.tar" => Image::ingress(&parts)?.with_newer_nginx(&parts),
                 "images/linkerd-controller.tar" => Image::linkerd_controller(&parts)?,
                 "images/linkerd-proxy.tar" => Image::linkerd_proxy(&parts)?,
                 // It is downloaded, and never run.
