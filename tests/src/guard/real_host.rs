@@ -119,7 +119,11 @@ impl GuardHost {
     pub fn new(root: &Root, mut host: Host, stranger: &Host, peer: &Host) -> Result<Self> {
         // A host of the harness has its addresses before it is switched on. No card has.
         host.replug()?;
-        let real = RealHost::new(root, host)?;
+        let mut real = RealHost::new(root, host)?;
+        // The witness needs nft, and some tests need nftables.service.
+        real.boot()?;
+        real.install(&["nftables"])?;
+        real.shutdown()?;
         real.copy_in(&program::binary("nodeguard")?, PROGRAM, 0o755)?;
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../nodeguard/systemd");
         for unit in UNITS {
