@@ -5,6 +5,7 @@ zone=k8s.example.org
 
 address() { ssh -G "$1" </dev/null 2>/dev/null | sed -n 's/^hostname //p'; }
 hosts() { for host; do printf '{name: %s, address: %s}, ' "$host" "$(address "$host")"; done; }
+# This restarts the operator's resolver, so do not call it between `start_traffic` and `no_request_failed`.
 # shellcheck disable=SC2046 # one address a word
 dns() { playground dns $(for host; do address "$host"; done); }
 

@@ -63,7 +63,9 @@ expect 22 'error: 50[234]' old_password edge-3
 expect 1 'left out' provisioner platform status
 start_traffic
 apply
+no_request_failed
 dns edge-1 edge-2 edge-3
+start_traffic
 eventually page_from edge-3
 expect 255 'Permission denied' old_ssh_key spare
 expect 22 401 old_password edge-3
