@@ -153,6 +153,7 @@ impl Service {
         let threads = workers::start(&broker).context("cannot start the worker threads")?;
         tracing::info!(address = %api.local_addr()?, "serving the Open Service Broker API");
         notify::notify(notify::READY);
+        let renewals = self.logins.renewals.clone();
         let stop = async {
             tokio::select! {
                 () = signalled() => {}
@@ -163,19 +164,23 @@ impl Service {
             broker.view.stop();
             let joined =
                 tokio::task::spawn_blocking(|| threads.into_iter().for_each(|it| drop(it.join())));
+            let finished = async {
+                let _ = joined.await;
+                renewals.finish().await
+            };
             tokio::select! {
-                _ = joined => {}
-                () = signalled() => {}
+                no_renewals = finished => Some(no_renewals),
+                () = signalled() => None,
             }
         };
-        tokio::select! {
-            () = stop => {}
+        let _no_renewals = tokio::select! {
+            no_renewals = stop => no_renewals,
             never = upkeep::keep(&broker, &auditor) => match never {},
             never = last_known::keep(&broker) => match never {},
             never = workers::tick(&broker) => match never {},
             never = admin.serve(&broker) => match never {},
             never = listener::serve(api, self.tls, &config, api::routes(&broker, &auditor, self.logins)) => match never {},
-        }
+        };
         if let Some(lease) = broker.view.lease() {
             // Otherwise it expires.
             let _ = tokio::time::timeout(Duration::from_secs(2), broker.store.revoke(lease)).await;

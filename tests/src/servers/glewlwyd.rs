@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::ca::{Ca, KeyKind};
@@ -178,12 +179,47 @@ impl Glewlwyd {
     /// # Errors
     /// If its database cannot be changed.
     pub fn revoke_refresh_tokens(&self) -> Result<()> {
-        Tool::new("sqlite3")
-            .args(["-cmd", ".timeout 10000", "db"])
-            .args(["UPDATE gpo_refresh_token SET gpor_enabled = 0"])
-            .folder(self.directory.path())
-            .succeed()
-            .map(drop)
+        self.execute("UPDATE gpo_refresh_token SET gpor_enabled = 0")
+    }
+
+    /// Revokes each refresh token that a code is redeemed for from now on, as if a later login at Dex had overtaken that login.
+    ///
+    /// # Errors
+    /// If its database cannot be changed.
+    pub fn revoke_tokens_of_new_logins(&self) -> Result<()> {
+        self.execute(
+            "CREATE TRIGGER overtaken AFTER UPDATE ON gpo_code BEGIN UPDATE gpo_refresh_token SET gpor_enabled = 0 \
+             WHERE gpor_id = (SELECT max(gpor_id) FROM gpo_refresh_token); END",
+        )
+    }
+
+    /// Stops the process, so that requests hang until [`Self::resume`].
+    pub fn pause(&mut self) {
+        self.process.signal(Signal::SIGSTOP);
+    }
+
+    /// Continues the process after [`Self::pause`].
+    pub fn resume(&mut self) {
+        self.process.signal(Signal::SIGCONT);
+    }
+
+    /// Whether a client has sent something that the paused provider has not read.
+    ///
+    /// # Errors
+    /// If its sockets cannot be listed.
+    pub fn has_waiting_client(&self) -> Result<bool> {
+        let address = self.url.trim_start_matches("https://");
+        let sockets = Tool::new("ss")
+            .args(["-Htn", "state", "established", "src", address])
+            .namespace(self.namespace.as_ref())
+            .succeed()?;
+        Ok(sockets.lines().any(|it| !it.starts_with("0 ")))
+    }
+
+    /// What it has logged.
+    #[must_use]
+    pub fn log(&self) -> String {
+        self.process.log()
     }
 
     /// Visits an authorization URL as a logged-in user, and returns the query that the provider redirects with.
@@ -200,6 +236,14 @@ impl Glewlwyd {
             .split_once("/callback?")
             .with_context(|| format!("{target}\n{}", self.process.log()))?;
         Ok(query.to_owned())
+    }
+
+    fn execute(&self, sql: &str) -> Result<()> {
+        Tool::new("sqlite3")
+            .args(["-cmd", ".timeout 10000", "db", sql])
+            .folder(self.directory.path())
+            .succeed()
+            .map(drop)
     }
 
     fn configure(&self) -> Result<()> {

@@ -99,7 +99,7 @@ impl Keycloak {
     pub fn add_group_mapper(&self) -> Result<()> {
         let mapper = json!({
             "name": "groups", "protocol": "openid-connect", "protocolMapper": "oidc-group-membership-mapper",
-            "config": {"claim.name": "groups", "full.path": "false", "id.token.claim": "true"},
+            "config": {"claim.name": "groups", "full.path": "true", "id.token.claim": "true"},
         });
         let path = format!("/{REALM}/clients/{CLIENT}/protocol-mappers/models");
         self.admin("POST", &path, &mapper).map(drop)
@@ -112,6 +112,16 @@ impl Keycloak {
     pub fn rotate_refresh_tokens(&self) -> Result<()> {
         let settings = json!({"revokeRefreshToken": true});
         self.admin("PUT", &format!("/{REALM}"), &settings).map(drop)
+    }
+
+    /// Sets the signature algorithm of the broker's ID tokens.
+    ///
+    /// # Errors
+    /// If Keycloak refuses.
+    pub fn sign_id_tokens_with(&self, algorithm: &str) -> Result<()> {
+        let client = json!({"attributes": {"id.token.signed.response.alg": algorithm}});
+        let path = format!("/{REALM}/clients/{CLIENT}");
+        self.admin("PUT", &path, &client).map(drop)
     }
 
     /// Creates `NAME@example.org`, as a member of a new group.

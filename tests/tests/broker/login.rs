@@ -2,11 +2,37 @@
 
 use harness::broker::{Broker, Client, PASSWORD, VERIFIER, until};
 use harness::folder;
+use harness::servers::glewlwyd::Glewlwyd;
+use harness::wait::PATIENCE;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 fn session(client: &Client) -> (u16, Value) {
     let reply = client.call("GET", "session", &Value::Null);
     (reply.status, reply.body["accounts"].clone())
+}
+
+/// Another client with the same session.
+fn second_tab(broker: &Broker, client: &Client) -> Client {
+    let mut tab = broker.visitor();
+    tab.headers.clone_from(&client.headers);
+    tab
+}
+
+/// Restarts the broker, so that the next request of each session asks the provider.
+fn outdate_groups(broker: &Broker) {
+    broker.configure(json!({"oidc": {"recheck_after": "1s"}}));
+    broker.restart();
+    std::thread::sleep(std::time::Duration::from_millis(1_100));
+}
+
+fn share_refresh_tokens(broker: &Broker) {
+    broker.configure(json!({"oidc": {"share_refresh_token": true}}));
+    broker.restart();
+}
+
+fn code_login(broker: &Broker, provider: &Glewlwyd, person: &str) -> Value {
+    json!({"code": broker.code_for(provider, person), "code_verifier": VERIFIER})
 }
 
 #[test]
@@ -100,8 +126,7 @@ fn a_person_has_the_role_of_the_current_groups_and_loses_it_with_them() {
         .unwrap();
     std::thread::scope(|scope| {
         for _ in 0..6 {
-            let mut tab = broker.visitor();
-            tab.headers.clone_from(&ann.headers);
+            let tab = second_tab(&broker, &ann);
             scope.spawn(move || {
                 until("the new role", || {
                     Some(session(&tab))
@@ -128,7 +153,7 @@ fn a_person_has_the_role_of_the_current_groups_and_loses_it_with_them() {
     until("both sessions end", || {
         (session(&ann).0 == 401 && session(&vic).0 == 401).then_some(())
     });
-    let login = json!({"code": broker.code_for(&provider, "ann"), "code_verifier": VERIFIER});
+    let login = code_login(&broker, &provider, "ann");
     let refusal = broker.visitor().call("POST", "login/code", &login);
     let refusal = refusal.expect(403)["description"].to_string();
     for expected in ["the claim `groups` has", "alumni", "email"] {
@@ -163,8 +188,7 @@ fn a_new_login_does_not_revive_a_session_that_the_provider_has_revoked() {
 fn with_a_shared_refresh_token_all_sessions_outlast_a_login_that_revokes_it() {
     let broker = Broker::start(json!({}));
     let provider = broker.with_provider(&broker.address().to_string(), "1h");
-    broker.configure(json!({"oidc": {"share_refresh_token": true}}));
-    broker.restart();
+    share_refresh_tokens(&broker);
     let [first, second, newest] = [(); 3].map(|()| {
         provider.revoke_refresh_tokens().unwrap();
         broker.log_in_at(&provider, "ann")
@@ -179,8 +203,7 @@ fn with_a_shared_refresh_token_all_sessions_outlast_a_login_that_revokes_it() {
         provider.set_user("ann", &["everyone", group]).unwrap();
         std::thread::scope(|scope| {
             for client in [&first, &second] {
-                let mut tab = broker.visitor();
-                tab.headers.clone_from(&client.headers);
+                let tab = second_tab(&broker, client);
                 scope.spawn(move || {
                     until("the new role", || {
                         let (status, accounts) = session(&tab);
@@ -198,6 +221,101 @@ fn with_a_shared_refresh_token_all_sessions_outlast_a_login_that_revokes_it() {
         (session(&first).0 == 401 && session(&second).0 == 401).then_some(())
     });
     assert_eq!(session(&vic).1[0]["role"], "viewer");
+}
+
+#[test]
+fn a_session_outlasts_a_recheck_between_the_two_halves_of_another_login() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1h");
+    share_refresh_tokens(&broker);
+    let first = broker.log_in_at(&provider, "ann");
+    let login = code_login(&broker, &provider, "ann");
+    outdate_groups(&broker);
+    provider.revoke_refresh_tokens().unwrap();
+    let logged_bytes = provider.log().len();
+    let recheck = std::thread::spawn(move || session(&first).0);
+    until("the provider to reject the old token", || {
+        (provider.log().len() > logged_bytes).then_some(())
+    });
+    let second = broker.visitor().call("POST", "login/code", &login);
+    assert_eq!((second.status, recheck.join().unwrap()), (200, 200));
+}
+
+#[test]
+fn a_login_whose_token_is_already_revoked_replaces_no_shared_token() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1h");
+    share_refresh_tokens(&broker);
+    let first = broker.log_in_at(&provider, "ann");
+    let login = code_login(&broker, &provider, "ann");
+    provider.revoke_tokens_of_new_logins().unwrap();
+    let overtaken = broker.visitor().call("POST", "login/code", &login);
+    outdate_groups(&broker);
+    assert_eq!((overtaken.status, session(&first).0), (401, 200));
+}
+
+#[test]
+fn a_stopping_broker_stores_the_refresh_token_that_it_has_asked_for() {
+    let broker = Broker::start(json!({}));
+    let mut provider = broker.with_provider(&broker.address().to_string(), "1s");
+    let ann = broker.log_in_at(&provider, "ann");
+    provider.pause();
+    std::thread::sleep(std::time::Duration::from_millis(1_100));
+    let tab = second_tab(&broker, &ann);
+    let request = std::thread::spawn(move || session(&tab).0);
+    until("the recheck", || {
+        provider.has_waiting_client().unwrap().then_some(())
+    });
+    broker.process(|it| it.signal(Signal::SIGTERM));
+    until("the broker to wait", || {
+        assert!(broker.process(|it| it.ended().is_none()));
+        broker.log().contains("waiting for the OIDC").then_some(())
+    });
+    provider.resume();
+    assert!(broker.process(|it| it.wait(PATIENCE)).unwrap().success());
+    broker.run();
+    assert_eq!(request.join().unwrap(), 200);
+    outdate_groups(&broker);
+    assert_eq!(session(&ann).0, 200);
+}
+
+#[test]
+fn requests_that_wait_for_a_hanging_provider_fail_together() {
+    let broker = Broker::start(json!({}));
+    let mut provider = broker.with_provider(&broker.address().to_string(), "1h");
+    let vic = broker.log_in_at(&provider, "vic");
+    share_refresh_tokens(&broker);
+    let [first, second] = ["ann"; 2].map(|it| broker.log_in_at(&provider, it));
+    outdate_groups(&broker);
+    // The broker now has the provider's description, so only the token endpoint hangs.
+    let _ = broker.code_for(&provider, "vic");
+    provider.pause();
+    let tabs = [second_tab(&broker, &vic), vic, first, second];
+    let read_session = |tab: Client| tab.call("GET", "session", &Value::Null);
+    for request in tabs.map(|tab| std::thread::spawn(move || read_session(tab))) {
+        let error = request.join().unwrap().expect(503).to_string();
+        assert!(error.contains("login provider is unavailable"), "{error}");
+    }
+    provider.resume();
+    let log = broker.log();
+    assert_eq!(log.matches("the token endpoint").count(), 2, "{log}");
+    let mut suspended = log.lines().filter(|it| it.contains("suspending a session"));
+    assert!(suspended.any(|it| it.contains("vic@example.org")), "{log}");
+}
+
+#[test]
+fn an_email_address_matches_in_any_case_but_a_group_does_not() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1h");
+    let admins = ["Ann@Example.org", "ACME-admins"];
+    let account = json!({"name": "acme", "tenant": "acme", "admins": admins});
+    for (claim, expected) in [("email", 200), ("groups", 403)] {
+        broker.configure(json!({"oidc": {"groups_claim": claim}, "accounts": [account]}));
+        broker.restart();
+        let login = code_login(&broker, &provider, "ann");
+        let reply = broker.visitor().call("POST", "login/code", &login);
+        assert_eq!(reply.status, expected, "{claim}");
+    }
 }
 
 #[test]

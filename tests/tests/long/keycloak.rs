@@ -20,6 +20,9 @@ fn two_browsers_and_the_client_stay_logged_in_until_the_person_is_disabled() {
     let keycloak = Keycloak::start(address.ip(), &broker.ca).unwrap();
     let oidc = keycloak.register(&address.to_string(), broker.directory());
     broker.use_oidc(oidc.unwrap(), "1s");
+    let account = json!({"name": "acme", "tenant": "acme", "admins": ["/acme-admins"]});
+    broker.configure(json!({"accounts": [account]}));
+    broker.restart();
     keycloak.add_user("ann", "acme-admins").unwrap();
     let console = format!("https://{address}/");
     let [mut laptop, mut desktop] = [(); 2].map(|()| {
@@ -60,6 +63,13 @@ fn two_browsers_and_the_client_stay_logged_in_until_the_person_is_disabled() {
         }
         assert_eq!(machine.json("gatehouse whoami")["user"], "ann@example.org");
     }
+
+    // An ID token that the broker cannot verify gives no access, but it says nothing about the person.
+    keycloak.sign_id_tokens_with("HS512").unwrap();
+    std::thread::sleep(PAUSE);
+    machine.fails("gatehouse whoami", "the login provider is unavailable");
+    keycloak.sign_id_tokens_with("RS256").unwrap();
+    assert_eq!(machine.json("gatehouse whoami")["user"], "ann@example.org");
 
     keycloak.disable_user("ann").unwrap();
     for tab in [&mut laptop, &mut desktop] {

@@ -6,6 +6,7 @@
 pub(super) mod attempts;
 pub(super) mod oidc;
 mod recheck;
+mod renewals;
 mod sessions;
 mod shared_grant;
 mod token;
@@ -17,6 +18,7 @@ use config::broker::{Account, BrokerConfig};
 use tenant_api::{Membership, Role};
 
 use self::oidc::Provider;
+pub(crate) use self::renewals::Renewals;
 use super::accounts::Accounts;
 use crate::model::clock::{Millis, rfc3339_seconds};
 use crate::model::rejection::Rejection;
@@ -26,6 +28,7 @@ use crate::storage::database::DatabaseError;
 pub(crate) struct Logins {
     pub(super) accounts: Arc<Accounts>,
     pub(super) provider: Option<Provider>,
+    pub(crate) renewals: Renewals,
 }
 
 /// The holder of a valid session.
@@ -80,6 +83,7 @@ impl Logins {
         Ok(Self {
             accounts: Arc::new(Accounts::load(&config.accounts)?),
             provider: provider.transpose().context("oidc")?,
+            renewals: Renewals::default(),
         })
     }
 
@@ -102,7 +106,16 @@ impl Logins {
             .accounts
             .all()
             .flat_map(|it| it.admins.iter().chain(&it.viewers));
-        let found = std::collections::BTreeSet::from_iter(named.filter(|it| groups.contains(it)));
+        let provider = self.provider.as_ref();
+        let are_addresses = provider.is_some_and(|it| it.config.groups_claim == "email");
+        let is_member = |name: &&String| {
+            if are_addresses {
+                groups.iter().any(|it| it.eq_ignore_ascii_case(name))
+            } else {
+                groups.contains(name)
+            }
+        };
+        let found = std::collections::BTreeSet::from_iter(named.filter(is_member));
         found.into_iter().cloned().collect()
     }
 }

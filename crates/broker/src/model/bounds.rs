@@ -10,10 +10,15 @@ pub(crate) fn cut(text: &str) -> String {
 }
 
 pub(crate) fn bounded(items: &[String]) -> Vec<String> {
-    let more = (items.len() > MAX_ITEMS).then(|| format!("and {} more", items.len() - MAX_ITEMS));
+    bounded_to(items, MAX_ITEMS)
+}
+
+/// Returns the first `limit` items, followed by the number of the others.
+pub(crate) fn bounded_to(items: &[String], limit: usize) -> Vec<String> {
+    let more = (items.len() > limit).then(|| format!("and {} more", items.len() - limit));
     items
         .iter()
-        .take(MAX_ITEMS)
+        .take(limit)
         .map(|it| cut(it))
         .chain(more)
         .collect()

@@ -27,9 +27,9 @@ use oauth2::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 
-use self::id_token::Claims;
+use self::id_token::{Claims, Keys};
 use super::token::Token;
 use crate::api::accounts::read_secret;
 
@@ -40,8 +40,6 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Anyone can start a login, so the provider's description is kept for a while, and so is a failure to get it.
 const DISCOVERY_KEPT: Duration = Duration::from_secs(300);
 const FAILURE_KEPT: Duration = Duration::from_secs(2);
-/// Codes that are being redeemed at once.
-const MAX_EXCHANGES: usize = 16;
 const USUAL_SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
 /// The OAuth errors that are about the broker's client, or about the provider itself.
 const NOT_ABOUT_THE_PERSON: [&str; 6] = [
@@ -73,11 +71,10 @@ pub(in crate::api) struct Provider {
     http: reqwest::Client,
     /// The last result, and when it is too old.
     discovered: Mutex<Option<(Option<Arc<Discovery>>, Instant)>>,
-    exchanges: Semaphore,
 }
 
 /// A person who has logged in.
-pub(in crate::api) struct Identity {
+pub(super) struct Identity {
     pub(super) issuer: String,
     pub(super) name: String,
     pub(super) groups: Vec<String>,
@@ -156,7 +153,6 @@ impl Provider {
                 .map(|it| ClientSecret::new(it.to_string())),
             http: http.build()?,
             discovered: Mutex::default(),
-            exchanges: Semaphore::new(MAX_EXCHANGES),
         })
     }
 
@@ -200,14 +196,15 @@ impl Provider {
     }
 
     /// Redeems an authorization code.
-    pub(in crate::api) async fn log_in(
+    pub(super) async fn log_in(
         &self,
         redirect: RedirectUrl,
         code: String,
         verifier: String,
     ) -> Result<Identity, Error> {
-        let _turn = self.exchanges.acquire().await;
         let discovery = self.discovery().await?;
+        // Redeeming the code can revoke the token of the person's other sessions, so a failure to get the keys must come first.
+        let keys = self.keys(&discovery).await?;
         let nonce = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
         let (client, transport) = (
             self.client(&discovery).set_redirect_uri(redirect),
@@ -225,7 +222,8 @@ impl Provider {
             .id_token
             .as_ref()
             .ok_or_else(|| rejected("the provider sent no ID token"))?;
-        let claims = self.verify(&discovery, id_token).await?;
+        let claims = id_token::verify(id_token, &keys, &self.config)
+            .map_err(|it| rejected(&format!("the ID token is invalid: {it}")))?;
         if claims.text("nonce") != Some(&nonce) {
             return Err(rejected("the code is from another login"));
         }
@@ -268,7 +266,11 @@ impl Provider {
                 .clone_from(tokens.access_token().secret());
             grant.refresh_token = tokens.refresh_token().cloned().or(Some(refresh_token));
             if let Some(id_token) = &tokens.extra_fields().id_token {
-                claims = self.verify(&discovery, id_token).await?;
+                let keys = self.keys(&discovery).await?;
+                // The provider has accepted the refresh token, so the fault is in its keys or its clock, and ends no session.
+                claims = id_token::verify(id_token, &keys, &self.config)
+                    .context("the ID token is invalid")
+                    .map_err(|it| unavailable(&it))?;
             }
         }
         Ok(self
@@ -307,13 +309,9 @@ impl Provider {
     }
 
     /// The keys are fetched each time, so their rotation needs no handling.
-    async fn verify(&self, discovery: &Discovery, id_token: &str) -> Result<Claims, Error> {
-        let keys = self
-            .get(&discovery.jwks_uri)
-            .await
-            .map_err(|it| unavailable(&it))?;
-        id_token::verify(id_token, &keys, &self.config)
-            .map_err(|it| rejected(&format!("the ID token is invalid: {it}")))
+    async fn keys(&self, discovery: &Discovery) -> Result<Keys, Error> {
+        let keys = self.get(&discovery.jwks_uri).await;
+        keys.map_err(|it| unavailable(&it))
     }
 
     async fn discovery(&self) -> Result<Arc<Discovery>, Error> {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use oauth2::RedirectUrl;
 use serde::{Deserialize, Serialize};
 use store::{LeaseId, Range};
-use tenant_api::Role;
+use tenant_api::{CodeLogin, Role};
 
-use super::oidc::{self, Identity};
+use super::oidc::{self, Identity, Provider};
 use super::recheck::{self, POLL};
 use super::shared_grant::{SessionKey, SharedGrant};
 use super::token::Token;
@@ -88,20 +89,40 @@ impl Logins {
             expires: clock::after(clock::now(), LIFETIME),
             proof,
         };
-        self.start(broker, &token, &session, None).await
+        let (user, _) = self.start(broker, &token, &session).await?;
+        Ok((token.text(), user))
     }
 
-    /// The same for a person whom the provider has identified.
-    pub(in crate::api) async fn start_for_person(
+    /// Redeems an authorization code, and starts a session for the person. Returns its token.
+    pub(in crate::api) async fn start_with_code(
+        self: &Arc<Self>,
+        broker: &Arc<Broker>,
+        redirect: RedirectUrl,
+        login: CodeLogin,
+    ) -> Result<(String, User), LoginError> {
+        let logins = Arc::clone(self);
+        let broker = Arc::clone(broker);
+        let renewal = async move {
+            let provider = logins.provider.as_ref().ok_or(LoginError::NoSession)?;
+            let identity = provider
+                .log_in(redirect, login.code, login.code_verifier)
+                .await?;
+            logins.start_for_person(&broker, provider, identity).await
+        };
+        self.renewals.permit_login().await.run(renewal).await
+    }
+
+    async fn start_for_person(
         &self,
         broker: &Broker,
-        identity: &Identity,
+        provider: &Provider,
+        identity: Identity,
     ) -> Result<(String, User), LoginError> {
         let token = Token::generate(&format!(
             "user {} {}",
             identity.issuer, identity.grant.subject
         ));
-        let person = self.person(identity, &token);
+        let person = self.person(&identity, &token);
         if person.groups.is_empty() {
             tracing::info!(
                 user = identity.name,
@@ -120,18 +141,22 @@ impl Logins {
             expires: clock::after(clock::now(), lifetime),
             proof: Proof::Oidc(person),
         };
-        let shared = is_shared.then_some(&identity.grant);
-        self.start(broker, &token, &session, shared).await
+        let (user, lease) = self.start(broker, &token, &session).await?;
+        if is_shared && let Err(error) = share(broker, provider, &token.user, identity.grant).await
+        {
+            end(broker, Some(lease)).await?;
+            return Err(error);
+        }
+        Ok((token.text(), user))
     }
 
-    /// Stores a session. With `shared`, the person's other sessions get that grant too.
+    /// Stores a session.
     async fn start(
         &self,
         broker: &Broker,
         token: &Token,
         session: &Session,
-        shared: Option<&oidc::Grant>,
-    ) -> Result<(String, User), LoginError> {
+    ) -> Result<(User, LeaseId), LoginError> {
         let user = self.user(session, token).ok_or(LoginError::NoSession)?;
         let own = Range::prefix(&keys::session(&token.user, ""));
         let mut earlier = broker.transaction().read(own).await?;
@@ -143,10 +168,7 @@ impl Logins {
         let mut transaction = broker.transaction();
         transaction.put(token.key(), session, Some(lease));
         transaction.commit().await?;
-        if let Some(grant) = shared {
-            share(broker, &token.user, grant).await?;
-        }
-        Ok((token.text(), user))
+        Ok((user, lease))
     }
 
     /// The holder of a token.
@@ -157,6 +179,8 @@ impl Logins {
         check: GroupCheck,
     ) -> Result<User, LoginError> {
         let token = Token::parse(token).ok_or(LoginError::NoSession)?;
+        // The value of `Person::checked` while this request waited for another one's recheck.
+        let mut awaited = None;
         loop {
             let (mut transaction, now) = (broker.transaction(), clock::now());
             let entry = transaction
@@ -178,21 +202,24 @@ impl Logins {
                 return Ok(user);
             }
             if recheck::is_running(person.rechecking, now) {
+                awaited = Some(person.checked);
                 tokio::time::sleep(POLL).await;
                 continue;
             }
+            if person.rechecking.is_none() && awaited == Some(person.checked) {
+                // That recheck has failed. If each waiting request tried again, the last would wait for all of them.
+                return Err(oidc::Error::Unavailable.into());
+            }
+            let permit = self.renewals.permit_recheck().await;
             person.rechecking = Some(now);
             transaction.put(token.key(), &session, entry.lease);
             if transaction.commit().await?.is_none() {
                 continue;
             }
             let (logins, broker) = (Arc::clone(self), Arc::clone(broker));
-            // In a task of its own: if the client hangs up, the new refresh token must still be stored.
             let recheck =
-                tokio::spawn(
-                    async move { logins.recheck(&broker, &token, session, entry.lease).await },
-                );
-            return recheck.await.unwrap_or(Err(LoginError::NoSession));
+                async move { logins.recheck(&broker, &token, session, entry.lease).await };
+            return permit.run(recheck).await;
         }
     }
 
@@ -221,7 +248,10 @@ impl Logins {
         match &result {
             Ok(groups) => (person.groups, person.checked) = (self.relevant(groups), clock::now()),
             Err(oidc::Error::Rejected(_)) => person.groups.clear(),
-            Err(oidc::Error::Unavailable) => {}
+            Err(oidc::Error::Unavailable) => tracing::warn!(
+                user = session.name,
+                "suspending a session: the OIDC provider did not confirm the groups"
+            ),
         }
         let Some(user) = self.user(&session, token) else {
             tracing::info!(
@@ -288,17 +318,29 @@ impl User {
 }
 
 /// Replaces a person's [`SharedGrant`]. Its lease is its own, so that it outlasts every session and any logout.
-async fn share(broker: &Broker, user: &str, grant: &oidc::Grant) -> Result<(), LoginError> {
+async fn share(
+    broker: &Broker,
+    provider: &Provider,
+    user: &str,
+    mut grant: oidc::Grant,
+) -> Result<(), LoginError> {
     let key = keys::shared_grant(user);
     let lease = new_lease(broker).await?;
     loop {
         let mut transaction = broker.transaction();
         let previous = transaction.entry(&key).await?;
+        // A later login may have overtaken this one, and revoked its grant. If the provider does not say, this one is the best guess.
+        if previous.is_some()
+            && let Err(error @ oidc::Error::Rejected(_)) = provider.refresh(&mut grant).await
+        {
+            end(broker, Some(lease)).await?;
+            return Err(error.into());
+        }
         // The sessions are no condition of the transaction, because each recheck changes one. A login that adds one writes `key` next.
         let prefix = keys::session(user, "");
         let sessions: Vec<Session> = broker.transaction().all(&prefix).await?;
         let recipients = Vec::from_iter(sessions.iter().filter_map(Session::recipient));
-        let shared = SharedGrant::seal(grant, recipients);
+        let shared = SharedGrant::seal(&grant, recipients);
         transaction.put(key.clone(), &shared, Some(lease));
         if transaction.commit().await?.is_some() {
             return Ok(end(broker, previous.and_then(|it| it.lease)).await?);

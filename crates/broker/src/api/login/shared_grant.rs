@@ -3,14 +3,18 @@
 //! The record holds the grant of the newest login, encrypted with HPKE (RFC 9180) for each session. A session's private key is
 //! encrypted with its token, so a copy of the store opens nothing, and a login can give its grant to sessions whose tokens the
 //! broker does not have. At most one request uses the refresh token at a time, and its result never overwrites a later login.
+//! A login replaces the record only with a grant that the provider did not reject after the record was read, so the order in
+//! which two logins arrive does not matter.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as SUITE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePublicKey};
 use serde::{Deserialize, Serialize};
+use store::LeaseId;
 
 use super::LoginError;
 use super::oidc::{self, Grant, Provider};
@@ -19,6 +23,9 @@ use super::token::Token;
 use crate::model::clock::{self, Millis};
 use crate::shared::Broker;
 use crate::storage::database::{decode, keys};
+
+/// How long a login may take to store its grant after the provider has revoked the previous one.
+const LOGIN_GRACE: Duration = Duration::from_secs(5);
 
 /// The record of one person.
 #[derive(Serialize, Deserialize)]
@@ -29,6 +36,9 @@ pub(super) struct SharedGrant {
     grant: String,
     /// Since when a request is using the refresh token.
     rechecking: Option<Millis>,
+    /// Whether the provider was unavailable for the last request. Those that waited for it share that result.
+    #[serde(default)]
+    was_unavailable: bool,
 }
 
 /// An HPKE message, in Base64.
@@ -68,6 +78,7 @@ impl SessionKey {
         token: &Token,
     ) -> Result<Result<Vec<String>, oidc::Error>, LoginError> {
         let key = keys::shared_grant(&token.user);
+        let mut has_waited = false;
         loop {
             let mut transaction = broker.transaction();
             let entry = transaction.entry(&key).await?;
@@ -75,8 +86,12 @@ impl SessionKey {
             let mut shared: SharedGrant = decode(&entry)?;
             let now = clock::now();
             if recheck::is_running(shared.rechecking, now) {
+                has_waited = true;
                 tokio::time::sleep(POLL).await;
                 continue;
+            }
+            if has_waited && shared.rechecking.is_none() && shared.was_unavailable {
+                return Ok(Err(oidc::Error::Unavailable));
             }
             let (mut grant, cipher) = shared.open(self, token).ok_or(LoginError::NoSession)?;
             shared.rechecking = Some(now);
@@ -92,13 +107,35 @@ impl SessionKey {
             if current.is_some_and(|it| it.modified == claimed) {
                 shared.grant = grant.encrypt(&cipher);
                 shared.rechecking = None;
+                shared.was_unavailable = matches!(groups, Err(oidc::Error::Unavailable));
                 transaction.put(key.clone(), &shared, entry.lease);
-                if transaction.commit().await?.is_some() {
+                if transaction.commit().await?.is_none() {
+                    continue;
+                }
+                let is_rejected = matches!(groups, Err(oidc::Error::Rejected(_)));
+                if !is_rejected || !is_replaced_soon(broker, &key, entry.lease).await? {
                     return Ok(groups);
                 }
             }
         }
     }
+}
+
+/// Waits for a login that may have revoked the grant, and has yet to store its own. Each login's record has a new lease.
+async fn is_replaced_soon(
+    broker: &Broker,
+    key: &str,
+    lease: Option<LeaseId>,
+) -> Result<bool, LoginError> {
+    let deadline = tokio::time::Instant::now() + LOGIN_GRACE;
+    while tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(POLL).await;
+        let current = broker.transaction().entry(key).await?;
+        if current.is_some_and(|it| it.lease != lease) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl SharedGrant {
@@ -120,6 +157,7 @@ impl SharedGrant {
             keys: recipients.into_iter().filter_map(seal_for).collect(),
             grant: grant.encrypt(&cipher),
             rechecking: None,
+            was_unavailable: false,
         }
     }
 

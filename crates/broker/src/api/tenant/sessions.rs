@@ -118,15 +118,18 @@ pub(super) async fn log_in_with_code(
     headers: HeaderMap,
     Body(login): Body<CodeLogin>,
 ) -> Result<Json<NewSession>, Error> {
-    let identity = provider(&api)?
-        .log_in(redirect(&headers)?, login.code, login.code_verifier)
+    provider(&api)?;
+    let redirect = redirect(&headers)?;
+    let started = api
+        .logins
+        .start_with_code(&api.broker, redirect, login)
         .await;
-    let identity = identity
-        .map_err(LoginError::from)
-        .inspect_err(|_| entry.rejected(None, &api.failures))?;
-    let started = api.logins.start_for_person(&api.broker, &identity).await;
-    if let Err(LoginError::NoAccount { name, .. }) = &started {
-        entry.served(&format!("user {name}"), StatusCode::FORBIDDEN);
+    match &started {
+        Err(LoginError::Provider(_)) => entry.rejected(None, &api.failures),
+        Err(LoginError::NoAccount { name, .. }) => {
+            entry.served(&format!("user {name}"), StatusCode::FORBIDDEN);
+        }
+        Ok(_) | Err(LoginError::NoSession | LoginError::Store(_)) => {}
     }
     Ok(new_session(started?, &entry))
 }

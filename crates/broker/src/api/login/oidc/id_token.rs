@@ -7,7 +7,10 @@ use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::model::bounds::cut;
+use crate::model::bounds::{bounded_to, cut};
+
+/// How many groups, and how many names of claims, the message of a refused login lists.
+const MAX_LISTED: usize = 50;
 
 /// A provider's keys. Those of an unknown kind must not hide the others.
 #[derive(Deserialize)]
@@ -69,8 +72,8 @@ impl Claims {
 
     /// Says what the claim `name` has, and which claims came. It includes the values of no other claim.
     pub(super) fn describe(&self, name: &str) -> String {
-        let names = Vec::from_iter(self.0.keys().map(String::as_str));
-        let names = cut(&names.join(", "));
+        let names = Vec::from_iter(self.0.keys().cloned());
+        let names = bounded_to(&names, MAX_LISTED).join(", ");
         if !self.has(name) {
             return format!("the provider sent no claim `{name}`, only {names}");
         }
@@ -80,7 +83,7 @@ impl Claims {
         } else if groups.is_empty() {
             "has no names".to_owned()
         } else {
-            format!("has {}", cut(&groups.join(", ")))
+            format!("has {}", bounded_to(&groups, MAX_LISTED).join(", "))
         };
         format!("the claim `{name}` {content}; the provider sent {names}")
     }
@@ -94,6 +97,7 @@ impl Claims {
     pub(super) fn name(&self) -> String {
         let mut names = ["email", "preferred_username", "sub"]
             .into_iter()
+            .filter(|it| !self.is_unverified(it))
             .filter_map(|it| self.text(it));
         cut(names.find(|it| !it.is_empty()).unwrap_or_default())
     }
@@ -154,6 +158,25 @@ mod tests {
         ] {
             let expected = format!("{expected} email, email_verified, roles, z");
             assert_eq!(claims.describe(name), expected);
+        }
+    }
+
+    #[test]
+    fn a_description_says_how_many_groups_it_leaves_out() {
+        let groups = Vec::from_iter((0..300).map(|it| format!("engineering-team-{it}")));
+        let claims = Claims::deserialize(json!({"groups": groups})).unwrap();
+        let description = claims.describe("groups");
+        assert!(
+            description.contains("engineering-team-49, and 250 more;"),
+            "{description}"
+        );
+    }
+
+    #[test]
+    fn an_unverified_address_is_not_the_name_in_the_audit_log() {
+        for (verified, expected) in [(true, "ann@example.org"), (false, "eve")] {
+            let claims = json!({"email": "ann@example.org", "email_verified": verified, "preferred_username": "eve"});
+            assert_eq!(Claims::deserialize(claims).unwrap().name(), expected);
         }
     }
 
