@@ -132,7 +132,7 @@ impl Keycloak {
         self.admin("POST", &format!("/{REALM}/groups"), &json!({"name": group}))?;
         let user = json!({
             "username": name, "enabled": true, "groups": [group],
-            "email": format!("{name}@example.org"), "firstName": name, "lastName": "Example",
+            "email": format!("{name}@example.org"), "emailVerified": true, "firstName": name, "lastName": "Example",
             "credentials": [{"type": "password", "value": PASSWORD}],
         });
         self.admin("POST", &format!("/{REALM}/users"), &user)
