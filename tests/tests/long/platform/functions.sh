@@ -42,7 +42,15 @@ expect() {
     if [ "$code" != "$wanted" ] || ! grep -q -- "$text" output; then tail -n 40 output && false; fi
 }
 
-apply() { expect 0 '^Done' provisioner platform apply --yes "$@"; }
+# Prints why the brokers have stopped or warned.
+show_broker_logs() {
+    sed -n 's/^edge: //p' platform.yaml | grep -o 'name: [^,]*' | while read -r _ host; do
+        echo "== the broker of $host"
+        ssh -n -oConnectTimeout=3 "$host" journalctl -u gatehouse-broker --no-pager 2>&1 | grep -v '"level":"INFO"' | tail -n 20
+    done
+}
+
+apply() { expect 0 '^Done' provisioner platform apply --yes "$@" || { show_broker_logs && false; }; }
 
 eventually() {
     for _ in $(seq 150); do "$@" >output 2>&1 && return; sleep 2; done
