@@ -2,6 +2,7 @@
 //! before its safeguard, and success is reported only for finished work.
 
 mod maintenance;
+mod platform_broker;
 mod platform_restore;
 mod replay;
 mod volume_moves;

@@ -23,6 +23,8 @@ pub(crate) const FLEET: &str = "fleet";
 const TIMEOUT: Duration = Duration::from_hours(12);
 /// How long a rollout may finish no cluster.
 const MAX_STALL: Duration = Duration::from_mins(15);
+/// How long the broker may give no report during a step.
+const MAX_RESTART: Duration = Duration::from_mins(1);
 const STUCK: &str = "not every cluster was updated, so a new router stays closed to clients, and a new CA unused. Fix these clusters, or use `--skip CLUSTER`";
 
 /// Its exit status is the fleet's health.
@@ -123,7 +125,7 @@ pub(super) fn accept_store(site: &Site<'_>, host: &str) -> Result<()> {
 pub(super) fn await_replica(site: &Site<'_>, host: &str, names: &[String]) -> Result<()> {
     site.poll(host, "a copy of the backups", TIMEOUT)
         .require(|| {
-            let brokers = report(site, host)?.infrastructure.brokers;
+            let brokers = wait_for_report(site, host)?.infrastructure.brokers;
             let has_copy = brokers
                 .iter()
                 .any(|it| it.in_sync && names.contains(&it.name));
@@ -147,7 +149,7 @@ pub(super) fn roll_out(
         &Vec::from_iter(["reconfigure", "--parallel", "4"].into_iter().chain(skip)),
     )?;
     // After an interruption, the operator may have resumed the fleet.
-    if !is_restored || !report(site, host)?.paused {
+    if !is_restored || !wait_for_report(site, host)?.paused {
         return wait_for_settings(site, host);
     }
     let is_old = site
@@ -164,7 +166,7 @@ fn wait_for_settings(site: &Site<'_>, host: &str) -> Result<()> {
     let clock = &site.environment.clock;
     let (mut done, mut since) = (0, clock.now());
     site.poll(host, "the clusters", TIMEOUT).require(|| {
-        let rollout = report(site, host)?
+        let rollout = wait_for_report(site, host)?
             .reconfiguration
             .context("the broker has no rollout of settings")?;
         if rollout.upgraded > done {
@@ -202,6 +204,12 @@ pub(crate) fn report(site: &Site<'_>, host: &str) -> Result<Fleet> {
     serde_json::from_str(&end.stdout)
         .ok()
         .with_context(|| untrusted::line(&end.stderr))
+}
+
+/// As [`report`], but it outlasts a restart of the broker, which then continues its work from the store.
+fn wait_for_report(site: &Site<'_>, host: &str) -> Result<Fleet> {
+    site.poll(host, "the broker", MAX_RESTART)
+        .retry(|| report(site, host))?
 }
 
 /// The clusters to wait for. It fails if the others cannot follow without the operator.
