@@ -1,5 +1,6 @@
 //! `cluster.yaml`: what a cluster should be. The provisioner makes it so.
 
+pub mod broker_login;
 mod edge;
 mod fields;
 mod firewall;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+pub use broker_login::BrokerLogin;
 pub use edge::{Edge, EdgeRoute};
 pub(crate) use fields::ReadHost;
 pub use firewall::{Firewall, Monitoring, PodEgress};
@@ -39,6 +41,8 @@ use crate::roles::Role;
 
 /// The most entries in `domains`: a tenant's weekly ACME budget by default.
 pub const MAX_DOMAINS: usize = 20;
+/// The first minor version of Kubernetes whose API servers read a file with several issuers of tokens.
+pub const JWT_AUTHENTICATORS_SINCE: u16 = 30;
 
 /// Everything in `cluster.yaml`. Relative paths are resolved against the file's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +65,8 @@ pub struct ClusterSpec {
     pub domains: Vec<HostName>,
     /// Login through the tenant's identity provider.
     pub oidc: Option<Oidc>,
+    /// Login with the tokens that a broker signs.
+    pub broker_login: Option<BrokerLogin>,
     /// The Pod Security level of namespaces without their own. `None` is `privileged`.
     pub pod_security: Option<&'static str>,
     /// Edge routers, which are let in beside the cluster's nodes.
@@ -216,10 +222,21 @@ impl ClusterSpec {
         reader::read(text, file)
     }
 
+    /// Whether the API servers verify the tokens of an external issuer.
+    #[must_use]
+    pub fn has_token_issuer(&self) -> bool {
+        self.oidc.is_some() || self.broker_login.is_some()
+    }
+
     /// The fields that need a newer Kubernetes, each with a message.
     pub fn too_new_for(&self, version: Version) -> impl Iterator<Item = (&'static str, String)> {
         [
-            ("oidc", self.oidc.is_some(), 30),
+            ("oidc", self.oidc.is_some(), JWT_AUTHENTICATORS_SINCE),
+            (
+                "broker_login",
+                self.broker_login.is_some(),
+                JWT_AUTHENTICATORS_SINCE,
+            ),
             ("gateway", self.gateway == Gateway::Builtin, 31),
             ("pod_security", self.pod_security.is_some(), 25),
         ]

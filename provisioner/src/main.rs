@@ -14,7 +14,8 @@ linking::capabilities!(
     Replication,
     IngressGuard,
     SecretsSerial,
-    LoginOptions
+    LoginOptions,
+    BrokerTokens
 );
 
 fn main() -> ExitCode {

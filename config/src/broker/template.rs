@@ -12,8 +12,16 @@ use crate::reader::{Kind, Reader};
 pub type Template = Map<String, Json>;
 
 /// The fields that the broker writes.
-const GENERATED: [&str; 8] = [
-    "name", "plan", "version", "masters", "workers", "bundle", "resize", "domains",
+const GENERATED: [&str; 9] = [
+    "name",
+    "plan",
+    "version",
+    "masters",
+    "workers",
+    "bundle",
+    "resize",
+    "domains",
+    "broker_login",
 ];
 /// The fields that a change of plan must not change.
 const SHARED_ONLY: [&str; 5] = ["dns", "routers", "registry", "networks", "runtime"];

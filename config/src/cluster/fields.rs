@@ -77,6 +77,7 @@ impl Mapping for ClusterSpec {
         let dns = f.required("dns", "Public DNS zone and cluster DNS.", mapping::<Dns>());
         let domains = f.defaulted("domains", "The tenant's own host names for applications. Each is served once a TXT record proves its ownership.", list(placed(host_name())).of_length(0..=MAX_DOMAINS), json!([]));
         let oidc = f.optional("oidc", "Login to the API with OpenID Connect. Requires Kubernetes 1.30 or newer. Default: none.", mapping::<Oidc>());
+        let broker_login = f.optional("broker_login", "Login to the API with the tokens of a broker, which sets this field. Requires Kubernetes 1.30 or newer. Default: none.", mapping::<super::BrokerLogin>());
         let pod_security = f.defaulted("pod_security", "The Pod Security level of namespaces that set none. Requires Kubernetes 1.25 or newer.", choice(&[("privileged", None), ("baseline", Some("baseline")), ("restricted", Some("restricted"))]), json!("privileged"));
         let gateway = f.defaulted("gateway", "What serves the host names that no Ingress has: `true` for the Gateway API with Traefik, which requires Kubernetes 1.31 or newer, or another controller's Service as `NAMESPACE/SERVICE:PORT`.", super::gateway::GatewayKind, json!(false));
         let routers = f.required(
@@ -331,6 +332,7 @@ impl Mapping for ClusterSpec {
             dns: dns?,
             domains: values(domains?),
             oidc: oidc?,
+            broker_login: broker_login?,
             pod_security: pod_security?,
             gateway: gateway?,
             router_listeners: routers

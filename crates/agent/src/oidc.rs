@@ -1,4 +1,4 @@
-//! The relay from which an API server gets the signing keys of a tenant's OIDC provider.
+//! The relay from which an API server gets the signing keys of a tenant's OIDC provider, and those of the broker.
 //!
 //! The tenant controls the issuer's URL, DNS and responses. The API server would follow them anywhere, so it contacts only this relay.
 
@@ -10,13 +10,14 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use certificates::pem;
+use config::cluster::broker_login::ISSUER;
 use config::ports::OIDC_RELAY;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
+use hyper::{Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use rustls::ServerConfig;
 use serde_json::json;
@@ -30,8 +31,12 @@ use crate::host::get::block_on;
 
 /// The relay's unit. Its credentials are `tls.crt` and `tls.key`.
 pub const UNIT: &str = "gatehouse-oidc.service";
-/// The [`Provider`], as JSON.
+/// The [`Provider`] as JSON, or `null`.
 pub const CONFIG: &str = "/etc/gatehouse/oidc.json";
+/// The broker's JSON Web Key Set. A cluster without a broker lacks this file.
+pub const BROKER_KEYS: &str = "/etc/gatehouse/broker-keys.json";
+/// Starts the paths of the broker's documents, without the leading slash.
+const BROKER: &str = "broker/";
 /// Anybody can make the API server ask for keys, with a token that it cannot verify.
 const CACHE_TIME: Duration = Duration::from_secs(5);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,14 +44,28 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The last fetch.
 type Cache = Mutex<Option<(Instant, Result<String, String>)>>;
 
+/// The issuers whose keys the relay serves.
+struct Issuers {
+    provider: Option<Provider>,
+    cache: Cache,
+    broker_keys: Option<String>,
+}
+
 /// The relay's discovery document.
 #[must_use]
 pub fn url() -> String {
     format!("https://127.0.0.1:{OIDC_RELAY}/")
 }
 
+/// The discovery document of the broker's keys. Every `revision` gets the same one.
+#[must_use]
+pub fn broker_url(revision: &str) -> String {
+    format!("{}{BROKER}revisions/{revision}", url())
+}
+
 pub(crate) fn check() -> Result<()> {
-    if let Err(error) = block_on(provider()?.keys()) {
+    let provider = provider()?.context("the cluster has no OIDC provider")?;
+    if let Err(error) = block_on(provider.keys()) {
         daemon::output::print(&format!("{error:#}\n"))?;
     }
     Ok(())
@@ -60,20 +79,20 @@ pub(crate) fn run() -> Result<()> {
             pem::parse_chain(&read("tls.crt")?)?,
             pem::parse_key(&read("tls.key")?)?,
         )?;
-    let shared = Arc::new((
-        TlsAcceptor::from(Arc::new(tls)),
-        provider()?,
-        Cache::default(),
-    ));
+    let issuers = Issuers {
+        provider: provider()?,
+        cache: Cache::default(),
+        broker_keys: broker_keys()?,
+    };
+    let shared = Arc::new((TlsAcceptor::from(Arc::new(tls)), issuers));
     block_on(async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, OIDC_RELAY)).await?;
         daemon::notify::notify(daemon::notify::READY);
         loop {
             let ((stream, _), shared) = (listener.accept().await?, Arc::clone(&shared));
             tokio::spawn(timeout(CONNECTION_TIMEOUT, async move {
-                let (tls, provider, cache) = &*shared;
-                let service =
-                    service_fn(|request| respond(request.uri().path() == "/keys", provider, cache));
+                let (tls, issuers) = &*shared;
+                let service = service_fn(|request| respond(request.uri().clone(), issuers));
                 let stream = TokioIo::new(tls.accept(stream).await.ok()?);
                 http1::Builder::new()
                     .keep_alive(false)
@@ -85,20 +104,47 @@ pub(crate) fn run() -> Result<()> {
     })
 }
 
-fn provider() -> Result<Provider> {
+fn provider() -> Result<Option<Provider>> {
     Ok(serde_json::from_slice(&fs::read(CONFIG)?)?)
 }
 
-/// Discovery always succeeds, so the API server's start does not depend on the provider.
-async fn respond(
-    wants_keys: bool,
-    provider: &Provider,
-    cache: &Cache,
-) -> Result<Response<String>, Infallible> {
-    let body = match wants_keys {
-        true => keys(provider, cache).await,
-        false => Ok(json!({"issuer": provider.issuer, "jwks_uri": url() + "keys"}).to_string()),
-    };
+fn broker_keys() -> Result<Option<String>> {
+    match fs::read_to_string(BROKER_KEYS) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        result => Ok(Some(result.context(BROKER_KEYS)?)),
+    }
+}
+
+impl Issuers {
+    /// Discovery always succeeds, so the API server's start does not depend on the provider.
+    async fn document(&self, path: &str) -> Result<String, String> {
+        let discovery = |issuer: &str, directory: &str| {
+            json!({"issuer": issuer, "jwks_uri": format!("{}{directory}keys", url())}).to_string()
+        };
+        let path = path.trim_start_matches('/');
+        if let Some(name) = path.strip_prefix(BROKER) {
+            let keys = self
+                .broker_keys
+                .as_ref()
+                .ok_or("the cluster has no broker")?;
+            return Ok(match name {
+                "keys" => keys.clone(),
+                _ => discovery(ISSUER, BROKER),
+            });
+        }
+        let provider = self
+            .provider
+            .as_ref()
+            .ok_or("the cluster has no OIDC provider")?;
+        match path {
+            "keys" => keys(provider, &self.cache).await,
+            _ => Ok(discovery(&provider.issuer, "")),
+        }
+    }
+}
+
+async fn respond(uri: Uri, issuers: &Issuers) -> Result<Response<String>, Infallible> {
+    let body = issuers.document(uri.path()).await;
     let status = if body.is_ok() {
         StatusCode::OK
     } else {

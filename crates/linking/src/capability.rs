@@ -46,6 +46,8 @@ pub enum Capability {
     LoginOptions,
     /// The router has the setting `dns`.
     NameServer,
+    /// The agent serves the keys of the broker's tokens to an API server.
+    BrokerTokens,
 }
 
 impl Capability {
@@ -72,6 +74,7 @@ impl Capability {
             Self::DenyList => "deny-list",
             Self::LoginOptions => "login-options",
             Self::NameServer => "name-server",
+            Self::BrokerTokens => "tokens",
         }
     }
 }

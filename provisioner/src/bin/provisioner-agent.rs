@@ -4,7 +4,14 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(Oidc, VolumeSnapshots, EgressProxy, IngressGuard, TcpPorts);
+linking::capabilities!(
+    Oidc,
+    VolumeSnapshots,
+    EgressProxy,
+    IngressGuard,
+    TcpPorts,
+    BrokerTokens
+);
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

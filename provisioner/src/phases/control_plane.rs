@@ -8,7 +8,7 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();
     for seen in view.masters() {
         plan.components(phase, view, seen);
-        if view.spec.oidc.is_none() && seen.facts.runs_own(agent::oidc::UNIT) {
+        if !view.spec.has_token_issuer() && seen.facts.runs_own(agent::oidc::UNIT) {
             plan.steps.push(Step::new(
                 phase,
                 &seen.host.name,

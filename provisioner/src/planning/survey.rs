@@ -164,6 +164,14 @@ impl Wanted {
                 place.display()
             );
         }
+        if spec.broker_login.is_some()
+            && bundle.binary_lacks(stack.agent(), Capability::BrokerTokens)
+        {
+            bail!(
+                "the Gatehouse binaries in {} are too old for `broker_login`: create a new bundle",
+                place.display()
+            );
+        }
         let wanted = Self {
             texts,
             images: bundle.images(),

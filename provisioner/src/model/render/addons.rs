@@ -4,6 +4,7 @@
 
 mod access;
 pub(crate) mod admission;
+mod broker_users;
 mod control_plane;
 mod dns;
 #[cfg(test)]
@@ -31,6 +32,7 @@ pub(crate) const IMAGES: &str = "gatehouse/images";
 /// In the order in which they are applied.
 const ALL: &[Addon] = &[
     access::ADDON,
+    broker_users::ADDON,
     network_policies::ADDON,
     admission::ADDON,
     control_plane::ADDON,

@@ -2,6 +2,7 @@
 
 use agent::component::{Authority, Component, Shared, Trace};
 use agent::layout;
+use config::cluster::broker_login;
 use config::ports::API_SERVER;
 use serde_json::{Value, json};
 
@@ -102,13 +103,18 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .flag("audit-log-maxage", 30)
         .flag("audit-log-maxbackup", 10)
         .flag("audit-log-maxsize", 100);
+    let mut after = "etcd.service".to_owned();
+    if spec.broker_login.is_some() {
+        command = command.flag("authentication-config", oidc::RELOADED_AUTHENTICATION);
+        // If the relay is not up yet, the API server rejects the broker's tokens for ten seconds.
+        after = format!("{after} {}", agent::oidc::UNIT);
+    }
     let optional = [
         (
             "authentication-config",
             "/etc/kubernetes/authentication.json",
-            spec.oidc
-                .as_ref()
-                .map(|it| oidc::authentication(it, spec.version.minor)),
+            (spec.oidc.is_some() && spec.broker_login.is_none())
+                .then(|| oidc::authentication(spec)),
         ),
         (
             "egress-selector-config-file",
@@ -129,7 +135,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         }
     }
     // For the OIDC relay's certificate. Go still reads the system's CAs from /etc/ssl/certs.
-    let trust = spec.oidc.as_ref().map(|_| {
+    let trust = spec.has_token_issuer().then(|| {
         format!(
             "Environment=SSL_CERT_FILE={}",
             authority(Authority::Cluster)
@@ -168,7 +174,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 "kube-apiserver.service",
                 unit::service(
                     "Kubernetes API server",
-                    "etcd.service",
+                    &after,
                     &command,
                     &[&own, trust.as_deref().as_slice(), unit::CONFINED],
                 ),
@@ -195,7 +201,12 @@ pub(super) fn component(context: &Context<'_>) -> Component {
 fn abac_policy(context: &Context<'_>) -> String {
     let readiness =
         json!({"group": "system:unauthenticated", "readonly": true, "nonResourcePath": "/readyz"});
-    let rules = [readiness].into_iter().chain(
+    // The account's administrators cannot lock themselves out.
+    let admins = context.spec.broker_login.as_ref().map(|_| {
+        let group = format!("{}{}", broker_login::PREFIX, broker_login::ADMINS);
+        json!({"group": group, "namespace": "*", "resource": "*", "apiGroup": "*", "nonResourcePath": "*"})
+    });
+    let rules = [readiness].into_iter().chain(admins).chain(
         network_policy::rights()
             .into_iter()
             .filter(|_| context.stack.network_policy),

@@ -1,20 +1,37 @@
-//! Login with OpenID Connect: the API server's settings, and its [relay](agent::oidc).
+//! Login with OpenID Connect and with the broker's tokens: the API server's settings, and its [relay](agent::oidc).
 
 use agent::component::{Authority, Certificate, Component, Shared};
-use agent::oidc::{CONFIG, Provider, UNIT};
-use config::cluster::Oidc;
+use agent::oidc::{BROKER_KEYS, CONFIG, Provider, UNIT};
+use agent::sha256;
+use config::cluster::{BrokerLogin, ClusterSpec, Oidc, broker_login};
 use config::net::IpRange;
 use serde_json::{Value, json};
 
 use super::unit::{self, CommandLine};
 use super::{Context, client, empty, item, shared, text, unit_file};
 
+/// The API server's authentication settings in a cluster with `broker_login`. The file belongs to the relay's component, so a new
+/// key restarts only the relay, and the API server reloads the file by itself.
+pub(super) const RELOADED_AUTHENTICATION: &str = "/etc/gatehouse/authentication.json";
 /// Keeps the provider from naming `system:masters` or another built-in identity.
 const PREFIX: &str = "oidc:";
 const STEM: &str = "/etc/kubernetes/pki/oidc-relay";
 const NAME: &str = "oidc-relay";
 
-pub(super) fn authentication(oidc: &Oidc, minor: u16) -> Value {
+pub(super) fn authentication(spec: &ClusterSpec) -> Value {
+    let of_tenant = spec.oidc.iter().map(tenant_authenticator);
+    let of_broker = spec
+        .broker_login
+        .iter()
+        .map(|it| broker_authenticator(it, &spec.name));
+    json!({
+        "apiVersion": if spec.version.minor < 34 { "apiserver.config.k8s.io/v1beta1" } else { "apiserver.config.k8s.io/v1" },
+        "kind": "AuthenticationConfiguration",
+        "jwt": Vec::from_iter(of_tenant.chain(of_broker)),
+    })
+}
+
+fn tenant_authenticator(oidc: &Oidc) -> Value {
     // With `claim` instead of an expression, the API server would fetch distributed claims from any URL in a token.
     let name = json!(oidc.groups_claim);
     let claim = format!("dyn(claims[?{name}].orValue([]))");
@@ -22,13 +39,25 @@ pub(super) fn authentication(oidc: &Oidc, minor: u16) -> Value {
         "{claim} == null ? [] : (type({claim}) == string ? [{claim}] : {claim}).map(it, '{PREFIX}' + string(it))"
     );
     json!({
-        "apiVersion": if minor < 34 { "apiserver.config.k8s.io/v1beta1" } else { "apiserver.config.k8s.io/v1" },
-        "kind": "AuthenticationConfiguration",
-        "jwt": [{
-            "issuer": {"url": oidc.issuer, "discoveryURL": agent::oidc::url(), "audiences": [oidc.client_id]},
-            "claimMappings": {"username": {"claim": oidc.username_claim, "prefix": PREFIX}, "groups": {"expression": groups}},
-        }],
+        "issuer": {"url": oidc.issuer, "discoveryURL": agent::oidc::url(), "audiences": [oidc.client_id]},
+        "claimMappings": {"username": {"claim": oidc.username_claim, "prefix": PREFIX}, "groups": {"expression": groups}},
     })
+}
+
+fn broker_authenticator(login: &BrokerLogin, cluster: &str) -> Value {
+    // The API server keeps a key for as long as tokens verify with it. A changed URL makes it reload, and forget a removed key.
+    let revision = sha256::of(login.keys.concat());
+    let prefixed = |claim: &str| json!({"claim": claim, "prefix": broker_login::PREFIX});
+    json!({
+        "issuer": {"url": broker_login::ISSUER, "discoveryURL": agent::oidc::broker_url(&revision), "audiences": [cluster]},
+        "claimMappings": {"username": prefixed("sub"), "groups": prefixed("groups"), "uid": {"claim": "uid"}},
+    })
+}
+
+fn key_set(login: &BrokerLogin) -> Value {
+    let coordinates = login.keys.iter().filter_map(|it| it.split_once('.'));
+    let keys = coordinates.map(|(x, y)| json!({"kty": "EC", "crv": "P-256", "alg": "ES256", "use": "sig", "kid": x, "x": x, "y": y}));
+    json!({"keys": Vec::from_iter(keys)})
 }
 
 pub(super) fn relay(context: &Context<'_>) -> Component {
@@ -60,7 +89,7 @@ pub(super) fn relay(context: &Context<'_>) -> Component {
         &format!("LoadCredential=tls.key:{STEM}.key"),
         super::OUTLIVES_PODS,
     ];
-    Component {
+    let mut component = Component {
         files: vec![
             item(context.stack.agent()),
             shared(Shared::AuthorityCertificate(Authority::Cluster)),
@@ -84,5 +113,15 @@ pub(super) fn relay(context: &Context<'_>) -> Component {
         unit: Some(UNIT),
         ready: Some(unit::active(UNIT)),
         ..empty(NAME)
+    };
+    if let Some(login) = &spec.broker_login {
+        component.files.extend([
+            text(BROKER_KEYS, format!("{:#}\n", key_set(login))),
+            text(
+                RELOADED_AUTHENTICATION,
+                format!("{:#}\n", authentication(spec)),
+            ),
+        ]);
     }
+    component
 }

@@ -41,7 +41,7 @@ impl Part {
         let wanted = match self.name {
             "nodeguard" => spec.components.nodeguard,
             "backup" => spec.backup.is_some(),
-            "oidc-relay" => spec.oidc.is_some(),
+            "oidc-relay" => spec.has_token_issuer(),
             "volumes" => spec.volumes.is_some(),
             "ingress-certificate" => mutual_tls::announces_ingress(spec),
             // On a worker it has nothing to announce but the ingress.
