@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::connection::Question;
 use super::{Answer, Client, ClientError, DEADLINE, Events, MAX_ANSWER, MAX_LIST, tag_of};
+use crate::access_log::{AccessLogQuery, RecentRequests};
 use crate::limits::{LimitsPage, LimitsSpec, TenantLimits};
 use crate::mutual_tls::{ClientCa, ClientCaRotated, EndpointRoutes, ProbeSpec, Probed};
 use crate::ports::{PortLease, Ports};
@@ -294,6 +295,31 @@ impl Client {
         const MAX_BYTES: usize = 32 << 20;
         let question = plain(Method::GET, "/v1/traffic".to_owned());
         self.json(question, MAX_BYTES, DEADLINE).await
+    }
+
+    /// A tenant's recent requests on this registry's router.
+    pub async fn access_log(
+        &self,
+        tenant: &str,
+        filter: &AccessLogQuery,
+    ) -> Result<RecentRequests, ClientError> {
+        /// Enough for all that a router keeps of a tenant, even if each byte must be escaped.
+        const MAX_BYTES: usize = 4 << 20;
+        /// A reader waits for all routers, so one that is down must not hold it up for long.
+        const TIMEOUT: Duration = Duration::from_secs(3);
+        let after = filter.after.map(|it| it.to_string());
+        let [min_status, max_status, limit] = [filter.min_status, filter.max_status, filter.limit]
+            .map(|it| it.map(|it| it.to_string()));
+        let parameters = [
+            ("after", after.as_deref()),
+            ("host", filter.host.as_deref()),
+            ("min_status", min_status.as_deref()),
+            ("max_status", max_status.as_deref()),
+            ("limit", limit.as_deref()),
+        ];
+        let path = query(&format!("/v1/access-log/{}", encoded(tenant)), &parameters);
+        self.json(plain(Method::GET, path), MAX_BYTES, TIMEOUT)
+            .await
     }
 
     /// Makes this registry's router try an endpoint.

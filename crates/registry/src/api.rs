@@ -151,6 +151,7 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(limits::list))
         .routes(routes!(limits::put, limits::delete))
         .routes(routes!(traffic::traffic))
+        .routes(routes!(traffic::access_log))
         .routes(routes!(tokens::list, tokens::create))
         .routes(routes!(tokens::revoke))
         .routes(routes!(client_ca::get))

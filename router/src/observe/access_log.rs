@@ -4,6 +4,7 @@
 //! a bounded queue to one log thread, which writes them as JSON, or as tracing events for the text format.
 //! When the log cannot keep up, records beyond a tenant's share are dropped and counted; requests never wait for it.
 
+pub(crate) mod recent;
 mod value;
 
 use std::borrow::Cow;
@@ -134,9 +135,13 @@ impl Part {
 
     /// The string in `text`; `None` if it is empty. Bytes that are not UTF-8 become U+FFFD.
     fn of(self, text: &[u8]) -> Option<Cow<'_, str>> {
-        let start = usize::from(self.start);
-        let bytes = &text[start..start + usize::from(self.length)];
+        let bytes = self.bytes(text);
         (!bytes.is_empty()).then(|| String::from_utf8_lossy(bytes))
+    }
+
+    fn bytes(self, text: &[u8]) -> &[u8] {
+        let start = usize::from(self.start);
+        &text[start..start + usize::from(self.length)]
     }
 }
 
@@ -444,7 +449,10 @@ fn run(queue: &Receiver<Message>, output: &Output) {
         let mut next = Ok(first);
         loop {
             match next {
-                Ok(Message::Batch(batch)) => batch.emit(output),
+                Ok(Message::Batch(batch)) => {
+                    recent::keep(&batch);
+                    batch.emit(output);
+                }
                 Err(TryRecvError::Empty) => break,
                 Ok(Message::Finish) | Err(TryRecvError::Disconnected) => return output.flush(),
             }

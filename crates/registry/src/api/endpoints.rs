@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::State;
+use registry_client::access_log::{AccessLogQuery, RecentRequests};
 use registry_client::mutual_tls::{EndpointRoute, EndpointRoutes, ProbeSpec, Probed};
 use registry_client::traffic::TenantTraffic;
 
@@ -26,6 +27,9 @@ pub trait Endpoints: Send + Sync {
 
     /// The counters of every tenant that has had traffic.
     fn traffic(&self) -> Vec<TenantTraffic>;
+
+    /// A tenant's recent lines of the access log.
+    fn recent_requests(&self, tenant: &str, query: &AccessLogQuery) -> RecentRequests;
 
     /// Requests `/healthz` from an endpoint, with a timeout.
     fn probe(&self, spec: ProbeSpec) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;

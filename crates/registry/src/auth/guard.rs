@@ -59,6 +59,9 @@ pub struct Held(pub Arc<Permit>);
 #[derive(Clone)]
 pub struct OnKnown(pub Arc<dyn Fn() + Send + Sync>);
 
+/// Starts the paths of the tenants' access logs.
+const ACCESS_LOG: &str = "/v1/access-log/";
+
 /// Paths that need no credential.
 pub const OPEN_PATHS: [&str; 2] = ["/v1/health", "/v1/openapi.json"];
 
@@ -151,10 +154,10 @@ impl Guard {
         if let (Ok(_), Some(OnKnown(tell))) = (&known, request.extensions_mut().remove()) {
             tell();
         }
-        let demand = if request.uri().path() == WATCH {
-            Demand::Watch
-        } else {
-            Demand::Request
+        let demand = match request.uri().path() {
+            WATCH => Demand::Watch,
+            path if path.starts_with(ACCESS_LOG) => Demand::AccessLog,
+            _ => Demand::Request,
         };
         // Whoever watches is looked at again; but for that nobody needs it from here on.
         let mut authorization = HeaderMap::new();

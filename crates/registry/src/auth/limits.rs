@@ -20,6 +20,9 @@ use super::caller::Caller;
 pub const OPEN_PER_CALLER: u32 = 32;
 /// Watches that one credential may have open.
 pub const WATCHES_PER_CALLER: u32 = 32;
+/// Reads of access logs that one credential may make per second, and have open. Fifty tenants at the broker's limit reach it.
+const LOG_READS_PER_SECOND: u32 = 1000;
+const OPEN_LOG_READS: u32 = 200;
 /// Requests that may be open in all.
 pub const OPEN: u32 = 512;
 /// Requests per second from one source that need no credential.
@@ -41,6 +44,8 @@ pub enum Demand {
     Request,
     /// Stays open: server-sent events.
     Watch,
+    /// Reads a tenant's access log. Tenants cause these through the broker's credential, so they must not use up its limits.
+    AccessLog,
 }
 
 /// Why a request has to wait.
@@ -84,6 +89,8 @@ struct CallerUse {
     rate: Rate,
     requests: AtomicU32,
     watches: AtomicU32,
+    log_rate: Rate,
+    log_reads: AtomicU32,
 }
 
 impl Limits {
@@ -113,11 +120,18 @@ impl Limits {
             rate: exact(self.interval),
             requests: AtomicU32::new(0),
             watches: AtomicU32::new(0),
+            log_rate: exact(self.interval),
+            log_reads: AtomicU32::new(0),
         });
-        count(&usage.rate, self.per_second, Duration::from_secs(1))?;
+        let (rate, per_second) = match demand {
+            Demand::Request | Demand::Watch => (&usage.rate, self.per_second),
+            Demand::AccessLog => (&usage.log_rate, LOG_READS_PER_SECOND),
+        };
+        count(rate, per_second, Duration::from_secs(1))?;
         let (places, most) = match demand {
             Demand::Request => (&usage.requests, OPEN_PER_CALLER),
             Demand::Watch => (&usage.watches, WATCHES_PER_CALLER),
+            Demand::AccessLog => (&usage.log_reads, OPEN_LOG_READS),
         };
         if !take(places, most) {
             return Err(Exceeded::Open(most));
@@ -176,6 +190,9 @@ impl Drop for Permit {
             Demand::Watch => {
                 self.caller.watches.fetch_sub(1, Relaxed);
             }
+            Demand::AccessLog => {
+                self.caller.log_reads.fetch_sub(1, Relaxed);
+            }
         }
     }
 }
@@ -212,7 +229,10 @@ impl Quiet for Rate {
 
 impl Quiet for CallerUse {
     fn is_quiet(&self) -> bool {
-        self.rate.is_quiet() && self.requests.load(Relaxed) == 0 && self.watches.load(Relaxed) == 0
+        let open = [&self.requests, &self.watches, &self.log_reads];
+        self.rate.is_quiet()
+            && self.log_rate.is_quiet()
+            && open.iter().all(|it| it.load(Relaxed) == 0)
     }
 }
 
@@ -305,6 +325,16 @@ mod tests {
         let (most, seconds) = (3, 1);
         assert_eq!(refused, Exceeded::Rate { most, seconds });
         limits.admit(&two, Demand::Request).unwrap();
+    }
+
+    #[test]
+    fn readers_of_access_logs_leave_the_credentials_other_requests_alone() {
+        let limits = Limits::with_interval(1, Duration::from_hours(1));
+        let broker = caller("broker");
+        let reads = (0..2 * LOG_READS_PER_SECOND).map(|_| limits.admit(&broker, Demand::AccessLog));
+        let open = Vec::from_iter(reads.flatten());
+        assert_eq!(open.len(), OPEN_LOG_READS as usize);
+        limits.admit(&broker, Demand::Request).unwrap();
     }
 
     #[test]

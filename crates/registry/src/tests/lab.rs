@@ -11,6 +11,7 @@ use axum::body::Body;
 use config::route::HostMatch;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request};
+use registry_client::access_log::{AccessLogQuery, RecentRequests};
 use registry_client::mutual_tls::{EndpointRoute, ProbeSpec};
 use serde_json::{Value, json};
 use tokio::task::AbortHandle;
@@ -74,6 +75,10 @@ struct NoProxy;
 impl Endpoints for NoProxy {
     fn traffic(&self) -> Vec<registry_client::traffic::TenantTraffic> {
         Vec::new()
+    }
+
+    fn recent_requests(&self, _: &str, _: &AccessLogQuery) -> RecentRequests {
+        RecentRequests::default()
     }
 
     fn routes_to(&self, _: IpAddr) -> Vec<EndpointRoute> {

@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use config::route::UpstreamProtocol;
 use registry::api::Endpoints;
+use registry_client::access_log::{AccessLogQuery, RecentRequests};
 use registry_client::mutual_tls::{EndpointRoute, ProbeSpec};
 use registry_client::traffic::TenantTraffic;
 use registry_client::types::Check;
 
 use super::{Control, lock};
 use crate::control::registry::trust;
+use crate::observe::access_log::recent;
 use crate::tls::ClientConfigs;
 use crate::upstream::health::check_once;
 use crate::upstream::{Endpoint, Retired};
@@ -34,6 +36,10 @@ impl Endpoints for Control {
             }));
         }
         all
+    }
+
+    fn recent_requests(&self, tenant: &str, query: &AccessLogQuery) -> RecentRequests {
+        recent::read(tenant, query)
     }
 
     fn routes_to(&self, address: IpAddr) -> Vec<EndpointRoute> {

@@ -1,0 +1,166 @@
+//! The buffers of recent records.
+
+use super::*;
+use crate::observe::access_log::RequestLine;
+use crate::observe::metrics::ClientProtocol;
+
+fn start() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_hours(500_000)
+}
+
+fn add(logs: &mut TenantLogs, tenant: &str, host: &str, status: u16, now: SystemTime) {
+    let line = RequestLine {
+        host: host.as_bytes(),
+        path: tenant.as_bytes(),
+        ..RequestLine::default()
+    };
+    let mut record = Record::new(
+        now,
+        ([192, 0, 2, 7], 1).into(),
+        ClientProtocol::Http2,
+        None,
+        line,
+    );
+    record.routed(tenant, "ingress");
+    record.status = status;
+    let text = std::mem::take(&mut record.text);
+    logs.add(&record, &text, now);
+}
+
+fn read(
+    logs: &mut TenantLogs,
+    tenant: &str,
+    query: &AccessLogQuery,
+    now: SystemTime,
+) -> RecentRequests {
+    let (records, mut response) = logs.select(tenant, query, now);
+    response.requests = records.iter().map(report).collect();
+    response
+}
+
+#[test]
+fn a_flood_pushes_out_neither_its_tenants_errors_nor_another_tenants_lines() {
+    let mut logs = TenantLogs::new(start());
+    add(&mut logs, "a", "shop.example", 200, start());
+    add(&mut logs, "ab", "Busy.example.:443", 502, start());
+    add(&mut logs, "", "shop.example", 404, start());
+    for number in 0..20_000 {
+        add(&mut logs, "ab", "busy.example", 200, start());
+        add(
+            &mut logs,
+            "ab",
+            &format!("{number}.busy.example"),
+            200,
+            start(),
+        );
+    }
+    let all = AccessLogQuery::default();
+    let quiet = read(&mut logs, "a", &all, start());
+    assert_eq!(
+        Vec::from_iter(quiet.requests.iter().map(|it| (&*it.path, it.status))),
+        [("a", 200)]
+    );
+    assert_eq!(read(&mut logs, "", &all, start()).requests, []);
+
+    let busy = read(&mut logs, "ab", &all, start());
+    assert_eq!(
+        (&*busy.requests[0].host, busy.requests[0].status),
+        ("busy.example", 502)
+    );
+    assert!((1000..MAX_TENANT_BYTES / size_of::<Record>()).contains(&busy.requests.len()));
+    let counted = busy
+        .hosts
+        .iter()
+        .find(|it| it.host == "busy.example")
+        .unwrap();
+    assert_eq!(
+        (counted.requests, counted.server_errors, busy.hosts.len()),
+        (20_001, 1, 32)
+    );
+}
+
+#[test]
+fn a_follower_gets_each_line_once_or_is_told_that_it_has_missed_some() {
+    let mut logs = TenantLogs::new(start());
+    let mut query = AccessLogQuery {
+        limit: Some(1000),
+        ..AccessLogQuery::default()
+    };
+    for (count, expected) in [
+        (0, 0),
+        (3, 3),
+        (0, 0),
+        (1000, 1000),
+        (1001, 1000),
+        (50_000, 1000),
+        (1, 1),
+    ] {
+        for number in 0..count {
+            add(
+                &mut logs,
+                "a",
+                "shop.example",
+                if number % 10 == 0 { 404 } else { 200 },
+                start(),
+            );
+        }
+        let response = read(&mut logs, "a", &query, start());
+        assert_eq!(
+            (response.requests.len(), response.skipped),
+            (expected, count > expected),
+            "{count}"
+        );
+        query.after = Some(response.position);
+    }
+    let later = start() + Duration::from_secs(1);
+    let mut restarted = TenantLogs::new(later);
+    add(&mut restarted, "a", "shop.example", 200, later);
+    assert_eq!(read(&mut restarted, "a", &query, later).requests.len(), 1);
+}
+
+#[test]
+fn filters_select_by_host_and_status() {
+    let mut logs = TenantLogs::new(start());
+    for (host, status) in [
+        ("a.example", 200),
+        ("A.example", 403),
+        ("a.example", 503),
+        ("b.example", 403),
+    ] {
+        add(&mut logs, "a", host, status, start());
+    }
+    let query = AccessLogQuery {
+        host: Some("a.example".to_owned()),
+        min_status: Some(400),
+        max_status: Some(499),
+        ..AccessLogQuery::default()
+    };
+    let found = read(&mut logs, "a", &query, start()).requests;
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|it| (&*it.host, it.status))),
+        [("a.example", 403)]
+    );
+}
+
+#[test]
+fn idle_tenants_shrink_to_their_share_and_are_forgotten_after_a_day() {
+    let mut logs = TenantLogs::new(start());
+    for _ in 0..5000 {
+        add(&mut logs, "first", "shop.example", 200, start());
+    }
+    for number in 0..2047 {
+        add(&mut logs, &number.to_string(), "shop.example", 200, start());
+    }
+    logs.sweep_if_due(start() + SWEEP_INTERVAL);
+    assert!(logs.by_tenant[&b"first"[..]].ordinary.bytes <= TOTAL_BYTES / 2048);
+    let all = AccessLogQuery::default();
+    assert_eq!(
+        read(&mut logs, "7", &all, start() + Duration::from_hours(1)).hosts,
+        []
+    );
+    assert_eq!(
+        read(&mut logs, "7", &all, start() + 2 * MAX_AGE).requests,
+        []
+    );
+    assert!(logs.by_tenant.is_empty());
+}
