@@ -130,6 +130,22 @@ pub struct Machine {
     pub lacks: Vec<String>,
     /// Its addresses.
     pub addresses: Vec<std::net::IpAddr>,
+    /// How busy it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<Load>,
+}
+
+/// The counters from which a machine's load is computed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Load {
+    /// The time that its CPUs have been busy since it booted.
+    pub busy_ticks: u64,
+    /// The time that they have been busy or idle.
+    pub total_ticks: u64,
+    /// The memory that is available to new processes.
+    pub available_memory_bytes: u64,
+    /// The size of the file system of /var/lib.
+    pub disk_bytes: u64,
 }
 
 /// Something at a path.

@@ -12,7 +12,7 @@ use nix::sys::utsname::uname;
 
 use super::super::tree::Tree;
 use super::kernel;
-use crate::facts::Machine;
+use crate::facts::{Load, Machine};
 
 pub(super) fn look(tree: &Tree) -> Machine {
     let text = |path: &str| {
@@ -43,7 +43,29 @@ pub(super) fn look(tree: &Tree) -> Machine {
         cgroups: cgroups(&text("/proc/cgroups")),
         lacks: kernel::lacks(tree),
         addresses: addresses(),
+        load: cpu_ticks(&text("/proc/stat")).map(|(busy_ticks, total_ticks)| Load {
+            busy_ticks,
+            total_ticks,
+            available_memory_bytes: memory(&text("/proc/meminfo"), "MemAvailable:"),
+            disk_bytes: free.map_or(0, |it| it.blocks() * it.fragment_size()),
+        }),
     }
+}
+
+/// The busy and the total time of all CPUs. The columns after `steal` are part of the first two (`proc_stat(5)`).
+fn cpu_ticks(stat: &str) -> Option<(u64, u64)> {
+    let columns = stat
+        .lines()
+        .next()?
+        .strip_prefix("cpu ")?
+        .split_whitespace();
+    let ticks: Vec<u64> = columns
+        .take(8)
+        .map(|it| it.parse().ok())
+        .collect::<Option<_>>()?;
+    let total: u64 = ticks.iter().sum();
+    let idle_or_waiting: u64 = ticks.get(3..5)?.iter().sum();
+    Some((total - idle_or_waiting, total))
 }
 
 /// Without unattended-upgrades, Debian's kernel packages do not create the flag file.
