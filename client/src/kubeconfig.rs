@@ -19,6 +19,7 @@ use self::tree::{YamlMapping, YamlNode};
 use crate::files;
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
+const CA_KEY: &str = "certificate-authority-data";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fields of a cluster and a user. They and their context all have one name.
@@ -137,7 +138,19 @@ fn insert(config: &mut YamlMapping, entry: &Entry) {
         }
     }
     edit_item(config, "clusters", name, |item| {
-        item.set("cluster", YamlNode::from(&entry.cluster))
+        // Other keys, such as `proxy-url`, are the user's. kubectl refuses a CA beside another way to verify the server.
+        let cluster = item.get("cluster").and_then(YamlNode::as_mapping);
+        let mut cluster = cluster.cloned().unwrap_or_default();
+        if entry.cluster.get(CA_KEY).is_some() {
+            cluster.remove("certificate-authority");
+            cluster.remove("insecure-skip-tls-verify");
+        } else {
+            cluster.remove(CA_KEY);
+        }
+        for (key, value) in entry.cluster.as_object().into_iter().flatten() {
+            cluster.set(key, YamlNode::from(value));
+        }
+        item.set("cluster", YamlNode::Mapping(cluster));
     });
     edit_item(config, "users", name, |item| {
         item.set("user", YamlNode::from(&entry.user))

@@ -49,6 +49,33 @@ fn with_entry(text: &str) -> String {
 }
 
 #[test]
+fn the_users_own_keys_of_a_cluster_stay_unless_kubectl_would_refuse_them() {
+    let own = "clusters: [{name: shop, cluster: {server: old, proxy-url: p, tls-server-name: n, certificate-authority: f, certificate-authority-data: old}}]";
+    for (ca, expected) in [
+        (None, "certificate-authority:"),
+        (Some("new"), "certificate-authority-data:"),
+    ] {
+        let mut entry = entry();
+        if let Some(ca) = ca {
+            entry.cluster[CA_KEY] = json!(ca);
+        }
+        let mut config = parse(own).unwrap();
+        insert(&mut config, &entry);
+        let text = config.to_yaml().unwrap();
+        assert!(
+            ["proxy-url", "tls-server-name", expected]
+                .iter()
+                .all(|it| text.contains(it)),
+            "{text}"
+        );
+        assert!(
+            text.matches("certificate-authority").count() == 1 && !text.contains("old"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn an_empty_file_and_a_large_one_are_read() {
     for text in ["", "# Nothing yet.\n", "---\n"] {
         assert_eq!(parse(text).unwrap(), YamlMapping::default());

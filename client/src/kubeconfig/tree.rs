@@ -69,6 +69,10 @@ impl YamlMapping {
         }
     }
 
+    pub(super) fn remove(&mut self, name: &str) {
+        self.0.retain(|(key, _)| key.text != name);
+    }
+
     /// Returns the document, or `None` if reading it would not give this tree again.
     pub(super) fn to_yaml(&self) -> Option<String> {
         let mut text = String::new();
