@@ -1,7 +1,7 @@
 //! The running requests for new tokens from the OIDC provider.
 //!
 //! The provider may revoke the previous refresh token when it issues a new one. A request that has been sent must therefore
-//! run until its result is stored, also if the client hangs up or the broker is told to stop.
+//! run until its result is stored, also if the client hangs up or the broker receives SIGTERM.
 
 use std::sync::Arc;
 

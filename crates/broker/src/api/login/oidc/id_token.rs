@@ -94,11 +94,13 @@ impl Claims {
         name == "email" && verified.is_some_and(|it| *it != true && *it != "true")
     }
 
+    /// The person's name, to which clusters bind roles. A user name that anyone can choose must not pass for a verified address.
     pub(super) fn name(&self) -> String {
-        let mut names = ["email", "preferred_username", "sub"]
-            .into_iter()
-            .filter(|it| !self.is_unverified(it))
-            .filter_map(|it| self.text(it));
+        let has_unverified_email = self.is_unverified("email");
+        let email = self.text("email").filter(|_| !has_unverified_email);
+        let chosen = self.text("preferred_username");
+        let chosen = chosen.filter(|it| !(has_unverified_email && it.contains('@')));
+        let mut names = [email, chosen, self.text("sub")].into_iter().flatten();
         cut(names.find(|it| !it.is_empty()).unwrap_or_default())
     }
 
@@ -169,6 +171,18 @@ mod tests {
         assert!(
             description.contains("engineering-team-49, and 250 more;"),
             "{description}"
+        );
+    }
+
+    #[test]
+    fn a_chosen_user_name_cannot_pass_for_another_persons_address() {
+        let claims = json!({"sub": "17", "email": "eve@example.org", "email_verified": false, "preferred_username": "ann@example.org"});
+        assert_eq!(Claims::deserialize(claims).unwrap().name(), "17");
+        // Entra ID sends neither of the other two claims, and only administrators choose this one.
+        let claims = json!({"sub": "17", "preferred_username": "ann@example.org"});
+        assert_eq!(
+            Claims::deserialize(claims).unwrap().name(),
+            "ann@example.org"
         );
     }
 
