@@ -42,6 +42,7 @@ pub(crate) use self::restore::{
     rescue::rescue_claims,
     restore_with,
 };
+pub(crate) use self::status::status_with;
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use self::verify::{VerifyOptions, verify};
 pub use crate::checks::verify::{Check, Outcome};

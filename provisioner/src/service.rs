@@ -1,5 +1,6 @@
 //! The broker's driver: runs the provisioner's operations for `provisioner serve`.
 
+mod applications;
 mod causes;
 mod report;
 mod session;
@@ -13,10 +14,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use broker::driver::{
-    BackupReport, BackupRules, Context, Credentials, Driver, Report, RestorePoint, Target,
-    VolumeChange,
+    BackupReport, BackupRules, Context, Credentials, Driver, ReleaseFeatures, Report, RestorePoint,
+    Target, VolumeChange,
 };
 use broker::hosts::pool::Pool;
+use broker::model::access_log::{LogQuery, RouterLog};
 use broker::model::clock::Millis;
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::infrastructure::{PoolState, RouterState};
@@ -25,17 +27,19 @@ use broker::model::record::Binding;
 use broker::model::traffic::Reading;
 use broker::service::Service;
 use clap::ValueEnum as _;
-use config::broker::BrokerConfig;
-use config::cluster::{ClusterSpec, Registry};
+use config::broker::{BrokerConfig, Release};
+use config::cluster::{ClusterSpec, JWT_AUTHENTICATORS_SINCE, Registry};
 use config::plans::Plan;
 use config::pool::PoolFile;
 use deletion::{Expiry, Reason};
+use linking::capability::Capability;
 use registry_client::Proof;
 
 use self::session::Session;
 pub(crate) use self::workspace::Workspace;
 use crate::host::edge::Edge;
 use crate::model::input::read_as;
+use crate::model::render::addons::gateway;
 use crate::operations::backup;
 use crate::operations::credentials::{self, Revoked, Role};
 use crate::operations::{
@@ -78,8 +82,10 @@ impl Provisioner {
             ..departures(target)
         }
     }
+}
 
-    /// Read at each use, so that a new CA needs no restart.
+impl Driver for Provisioner {
+    /// The file is read at each use, so that a new CA needs no restart.
     fn router_ca(&self) -> Result<Option<String>, Failure> {
         let read = |file: &PathBuf| {
             let text =
@@ -89,9 +95,36 @@ impl Provisioner {
         let ca = self.config.router_ca.as_ref().map(read).transpose();
         ca.map_err(|error| Failure::new(FailureKind::Invalid, format!("`router_ca`: {error:#}")))
     }
-}
 
-impl Driver for Provisioner {
+    fn features(&self, release: &Release) -> Result<ReleaseFeatures, Failure> {
+        let bundle = operations::Bundle::open(&release.bundle);
+        let bundle =
+            bundle.map_err(|error| Failure::new(FailureKind::Invalid, error.to_string()))?;
+        let has_item = |name| bundle.item(name).is_some();
+        let agent = agent::binary::NAME;
+        Ok(ReleaseFeatures {
+            verifies_tokens: release.kubernetes.minor >= JWT_AUTHENTICATORS_SINCE
+                && has_item(agent)
+                && !bundle.binary_lacks(agent, Capability::BrokerTokens),
+            has_gateway: gateway::ADDON.items().all(has_item),
+        })
+    }
+
+    fn access_log(&self, query: &LogQuery) -> Vec<RouterLog> {
+        let edge = self.registry.as_ref().and_then(|it| Edge::new(it).ok());
+        let answers = edge.map(|it| {
+            it.ask_each(async |client| {
+                let filter = report::log_filter(query, &client.address().to_string());
+                client.access_log(&query.cluster, &filter).await.ok()
+            })
+        });
+        answers
+            .into_iter()
+            .flatten()
+            .map(report::router_log)
+            .collect()
+    }
+
     fn validate(&self, target: &Target) -> Result<(), Failure> {
         self.router_ca()?;
         wanted(target).map(drop)
@@ -163,8 +196,18 @@ impl Driver for Provisioner {
             // What a binding's kubeconfig trusts.
             router_ca: Some(self.router_ca()?.unwrap_or_default()),
         };
-        let status = Session::open(self, target, context)?
-            .run(|it| operations::status(&wanted, &options, it))?;
+        let (status, for_tenant) = Session::open(self, target, context)?.run(|environment| {
+            operations::status_with(&wanted, &options, environment, |site, view| {
+                let master = view.cluster.api_master.as_deref();
+                let with_own_ca = master.filter(|_| view.spec.edge.api.passthrough);
+                Report {
+                    applications: master.and_then(|it| applications::read(site, it).ok()),
+                    usage: applications::usage(view),
+                    api_ca: with_own_ca.and_then(|it| site.kube().on(it).cluster_ca().ok()),
+                    ..Report::default()
+                }
+            })
+        })?;
         let previous = target
             .previous
             .as_ref()
@@ -174,6 +217,7 @@ impl Driver for Provisioner {
             &status,
             target,
             previous.iter().chain([&wanted.spec]),
+            for_tenant,
         ))
     }
 

@@ -15,13 +15,14 @@ use std::sync::atomic::Ordering;
 use age::secrecy::ExposeSecret as _;
 use anyhow::{Context as _, Result, bail};
 use broker::driver::{
-    BackupReport, BackupRules, Context, Credentials, Driver, Report, RestorePoint, Target,
-    VolumeChange,
+    BackupReport, BackupRules, Context, Credentials, Driver, ReleaseFeatures, Report, RestorePoint,
+    Target, VolumeChange,
 };
 use broker::hosts::provider::NO_CAPACITY;
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::parameters::Access;
 use broker::service::Service;
+use config::broker::Release;
 use daemon::logging::{self, LogFormat};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
@@ -113,6 +114,19 @@ impl Driver for Simulated {
         parsed
             .map(drop)
             .map_err(|errors| Failure::new(FailureKind::Invalid, errors.report()))
+    }
+
+    /// A simulated bundle is only a name, which says what it has.
+    fn features(&self, release: &Release) -> Result<ReleaseFeatures, Failure> {
+        let name = release
+            .bundle
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
+        Ok(ReleaseFeatures {
+            verifies_tokens: name.contains("with-tokens"),
+            has_gateway: !name.contains("without-gateway"),
+        })
     }
 
     fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {

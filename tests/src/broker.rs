@@ -103,7 +103,12 @@ impl Broker {
 
     /// Restarts it with these Kubernetes versions in the plans file.
     pub fn offer(&self, versions: &[&str]) {
-        let release = |it| json!({"kubernetes": it, "bundle": format!("{it}.tar")});
+        self.offer_releases(&Vec::from_iter(versions.iter().map(|it| (*it, ""))));
+    }
+
+    /// The same, with the features of each bundle: `with-tokens` for one that verifies the broker's tokens, and `without-gateway`.
+    pub fn offer_releases(&self, releases: &[(&str, &str)]) {
+        let release = |(version, features): &(&str, &str)| json!({"kubernetes": version, "bundle": format!("{version}{features}.tar")});
         let clustered = |name, masters| {
             json!({
                 "name": name, "description": name, "topology": "clustered",
@@ -111,7 +116,7 @@ impl Broker {
             })
         };
         let plans = json!({
-            "releases": versions.iter().map(release).collect::<Vec<_>>(),
+            "releases": releases.iter().map(release).collect::<Vec<_>>(),
             "cluster": {
                 "dns": {"zone": "k8s.example.org"},
                 "routers": [{"name": "edge", "addresses": ["192.0.2.200"]}],

@@ -76,7 +76,9 @@ fn service_broker(
 ) -> Router {
     let instance = "/v2/service_instances/{instance}";
     let binding = format!("{instance}/service_bindings/{{binding}}");
-    let catalog = async |State(broker): State<Arc<Broker>>| Json(catalog::catalog(&broker.plans));
+    let catalog = async |State(broker): State<Arc<Broker>>| {
+        Json(catalog::catalog(&broker.plans, broker.latest_features()))
+    };
     Router::new()
         .route(
             instance,

@@ -5,6 +5,8 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub(crate) mod access_log;
+pub(crate) mod applications;
 pub(crate) mod volumes;
 
 pub(crate) mod gate;

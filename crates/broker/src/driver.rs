@@ -8,14 +8,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use config::broker::Release;
 use serde::{Deserialize, Serialize};
 
+use crate::model::access_log::{LogQuery, RouterLog};
 use crate::model::clock::Millis;
 use crate::model::failure::Failure;
 use crate::model::infrastructure::{PoolState, RouterState};
 use crate::model::parameters::Access;
 use crate::model::record::Drift;
-use crate::model::record::{Domain, Host, System};
+use crate::model::record::{Applications, Domain, Host, NodeUsage, System};
 use crate::model::traffic::Reading;
 
 pub use cluster_file::is_immutable;
@@ -33,6 +35,27 @@ pub trait Driver: Send + Sync {
     /// Identifies the code that renders the hosts' files. A new one may change every cluster, so it is rolled out.
     fn build(&self) -> String {
         String::new()
+    }
+
+    /// Reads what a release's bundle supports, without contacting a host.
+    ///
+    /// # Errors
+    /// If the bundle cannot be opened.
+    fn features(&self, _release: &Release) -> Result<ReleaseFeatures, Failure> {
+        Ok(ReleaseFeatures::default())
+    }
+
+    /// The CAs of the routers' certificates in PEM, unless they are the system's.
+    ///
+    /// # Errors
+    /// If `router_ca` cannot be read.
+    fn router_ca(&self) -> Result<Option<String>, Failure> {
+        Ok(None)
+    }
+
+    /// Asks each router for the recent requests to a cluster.
+    fn access_log(&self, _query: &LogQuery) -> Vec<RouterLog> {
+        Vec::new()
     }
 
     /// Asks each router whether it works.
@@ -177,6 +200,25 @@ pub trait Context: Sync {
     fn cancelled(&self) -> &Arc<AtomicBool>;
 }
 
+/// The optional parts of a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReleaseFeatures {
+    /// Whether its API servers can verify the broker's tokens.
+    pub verifies_tokens: bool,
+    /// Whether it has the add-on for the Gateway API.
+    pub has_gateway: bool,
+}
+
+impl Default for ReleaseFeatures {
+    /// What is safe to assume about an unknown release: tokens are bindings, and no order is refused.
+    fn default() -> Self {
+        Self {
+            verifies_tokens: false,
+            has_gateway: true,
+        }
+    }
+}
+
 /// A cluster, as the provisioner's commands would be given it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
@@ -276,9 +318,26 @@ pub struct Report {
     pub systems: BTreeMap<String, System>,
     /// The components that it uses, by name.
     pub components: BTreeMap<String, crate::model::record::Component>,
+    /// What the tenant runs in it. `None` if that cannot be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applications: Option<Applications>,
+    /// The load of each node that responded.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub usage: BTreeMap<String, NodeUsage>,
+    /// The cluster's own CA in PEM, if the routers pass TLS through to its API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_ca: Option<String>,
 }
 
 impl Report {
+    /// Whether every host is known to match the cluster file.
+    pub(crate) fn is_converged(&self) -> bool {
+        self.drift == Drift::None
+            && !self.is_blocked
+            && self.unreachable.is_empty()
+            && self.workers_down.is_some()
+    }
+
     pub(crate) fn is_up(&self, node: &str) -> Option<bool> {
         let mut down = self.workers_down.as_ref()?.iter().chain(&self.masters_down);
         Some(down.all(|it| it != node))

@@ -2,6 +2,7 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub mod access_log;
 pub(crate) mod bounds;
 pub mod clock;
 pub mod failure;

@@ -99,6 +99,7 @@ impl Service {
                 &shape,
                 &cluster.release,
                 &self.plans.cluster,
+                &[],
                 &self.config,
             );
             driver.validate(&target).with_context(|| {

@@ -1,14 +1,16 @@
 //! What the API, the worker threads and the operator's endpoints share.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use config::broker::{BrokerConfig, PlansFile};
+use config::broker::{BrokerConfig, PlansFile, Release};
 use store::Store;
 
 use crate::decisions::rollout;
-use crate::driver::{self, Driver, Target};
-use crate::model::record::{Cluster, Settings, Stage, Subject};
+use crate::driver::{self, Driver, ReleaseFeatures, Target};
+use crate::model::clock;
+use crate::model::record::{Cluster, Settings, Stage, Subject, TokenKeys};
 use crate::model::situation::Policy;
 use crate::model::traffic::History;
 use crate::storage::database::Transaction;
@@ -30,6 +32,8 @@ pub(crate) struct Broker {
     /// API responses, by status code.
     pub(crate) responses: Counters<u16>,
     traffic: Mutex<History>,
+    /// By bundle, which must not change while a cluster uses it.
+    features: Mutex<BTreeMap<PathBuf, ReleaseFeatures>>,
 }
 
 impl Broker {
@@ -63,6 +67,7 @@ impl Broker {
             tasks: Counters::default(),
             responses: Counters::default(),
             traffic: Mutex::default(),
+            features: Mutex::default(),
         }
     }
 
@@ -75,8 +80,40 @@ impl Broker {
             &cluster.shape,
             &cluster.release,
             self.view.policy.shared(cluster),
+            &self.token_keys(cluster, &cluster.release),
             &self.config,
         )
+    }
+
+    /// What a release supports, unless its bundle cannot be opened now.
+    pub(crate) fn features(&self, release: &Release) -> Option<ReleaseFeatures> {
+        let known = || self.features.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(features) = known().get(&release.bundle) {
+            return Some(*features);
+        }
+        let features = self.driver.features(release).ok()?;
+        known().insert(release.bundle.clone(), features);
+        Some(features)
+    }
+
+    /// What a new cluster supports.
+    pub(crate) fn latest_features(&self) -> ReleaseFeatures {
+        self.features(self.plans.latest()).unwrap_or_default()
+    }
+
+    /// The public keys that a cluster's API servers should trust at this release; none if they cannot verify tokens.
+    pub(crate) fn token_keys(&self, cluster: &Cluster, release: &Release) -> Vec<String> {
+        let recorded = cluster.token_keys.as_ref();
+        // A bundle that cannot be read for a moment must not switch the login off.
+        let verifies = self
+            .features(release)
+            .map_or(recorded.is_some(), |it| it.verifies_tokens);
+        match self.key.token_keys(&cluster.name).next() {
+            Some(newest) if verifies && cluster.wants_broker_login(release) => {
+                TokenKeys::wanted(recorded, newest.public(), clock::now())
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// The settings of a cluster that is created or restored now.

@@ -12,6 +12,20 @@ pub struct Plans {
     pub kubernetes: String,
     /// The first is the default.
     pub plans: Vec<Plan>,
+    /// What the values of the parameter `size` mean.
+    #[serde(default)]
+    pub sizes: Vec<HostSize>,
+}
+
+/// What a host of one size has at least.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct HostSize {
+    /// The size's name.
+    pub name: String,
+    /// The number of CPUs.
+    pub cpus: u32,
+    /// The size of the memory.
+    pub memory_bytes: u64,
 }
 
 /// What can be ordered.
@@ -147,6 +161,31 @@ pub struct Operation {
     pub description: String,
     /// When it was accepted.
     pub started: String,
+    /// What was asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+    /// Who asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_by: Option<String>,
+    /// Why its last attempt failed, unless it has succeeded since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<OperationFailure>,
+    /// Whether it can be cancelled now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancellable: bool,
+}
+
+/// Why an attempt at an operation failed.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct OperationFailure {
+    /// The cause.
+    pub cause: String,
+    /// What the operation was doing.
+    pub step: Option<String>,
+    /// How many attempts have failed.
+    pub attempts: u32,
+    /// Whether the cause is in the tenant's own objects or request. Otherwise it is on the platform's side.
+    pub tenant_can_fix: bool,
 }
 
 /// How far an operation is.
@@ -188,6 +227,9 @@ pub struct Cluster {
     pub history: Vec<Operation>,
     /// For how many seconds a delete can be undone.
     pub undelete_seconds: u64,
+    /// What runs in it, unless the last health check could not read that.
+    #[serde(default)]
+    pub applications: Option<crate::Applications>,
 }
 
 /// A host of a cluster.
@@ -199,6 +241,9 @@ pub struct Node {
     pub role: String,
     /// `joining`, `up`, `down`, `unknown` or `leaving`.
     pub state: String,
+    /// Its load, if the last health check has reached it.
+    #[serde(default)]
+    pub usage: Option<crate::ResourceUsage>,
 }
 
 /// One of the tenant's own host names.

@@ -4,6 +4,9 @@
 
 #![forbid(unsafe_code)]
 
+mod access_log;
+mod api_tokens;
+mod applications;
 mod clusters;
 mod credentials;
 mod extensible;
@@ -14,6 +17,9 @@ mod traffic;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use self::access_log::*;
+pub use self::api_tokens::*;
+pub use self::applications::*;
 pub use self::clusters::*;
 pub use self::credentials::*;
 pub use self::extensible::Extensible;

@@ -62,11 +62,35 @@ pub struct NewSession {
 /// A logged-in user.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Session {
-    /// A person's name at the provider, or an account's name.
+    /// A person's name at the provider, an account's name, or an API token's.
     pub user: String,
     /// The accounts that the user can use; at least one.
     pub accounts: Vec<Membership>,
     /// When the user must log in again, at the latest.
+    pub expires: String,
+}
+
+/// A user's sessions.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Sessions {
+    /// They are sorted by age, the newest first.
+    pub sessions: Vec<ListedSession>,
+}
+
+/// One of a user's sessions. Everybody who logs in with an account's password is the same user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ListedSession {
+    /// Its ID, which is no secret.
+    pub id: String,
+    /// Whether this request was made with it.
+    pub current: bool,
+    /// When it began. Sessions from 0.2.0 have neither this nor the next two fields.
+    pub started: Option<String>,
+    /// The IP address that logged in.
+    pub address: Option<String>,
+    /// The `User-Agent` that logged in.
+    pub user_agent: Option<String>,
+    /// When it ends, at the latest.
     pub expires: String,
 }
 

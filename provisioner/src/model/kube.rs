@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 pub(crate) use self::objects::{
     Data, Event, Ingress, Lease, Node, Service, Taint, WebhookConfiguration, Workload,
 };
-pub(crate) use self::rows::{Pod, Summary};
+pub(crate) use self::rows::{Pod, Replicas, Summary, Warning};
 
 /// Some objects of one type. It covers all namespaces unless one is set.
 pub(crate) struct Selection<T> {
@@ -54,6 +54,18 @@ pub(crate) fn ingresses() -> Selection<Ingress> {
 
 pub(crate) fn events() -> Selection<Event> {
     objects("events")
+}
+
+pub(crate) fn warnings() -> Selection<Warning> {
+    Selection::new("events", rows::warnings()).field("type=Warning")
+}
+
+/// The Deployments, StatefulSets and DaemonSets.
+pub(crate) fn replicas() -> Selection<Replicas> {
+    Selection::new(
+        "deployments.apps,statefulsets.apps,daemonsets.apps",
+        rows::replicas(),
+    )
 }
 
 /// Whole objects of these resources, each with its API group: `pods,deployments.apps`.

@@ -178,6 +178,16 @@ pub fn status(
     options: &StatusOptions,
     environment: &Environment<'_>,
 ) -> Result<Status, Error> {
+    status_with(wanted, options, environment, |_, _| ()).map(|(status, ())| status)
+}
+
+/// The same as [`status`]. `inspect` can read more over the same connections.
+pub(crate) fn status_with<T>(
+    wanted: &Wanted,
+    options: &StatusOptions,
+    environment: &Environment<'_>,
+    inspect: impl FnOnce(&Site<'_>, &View<'_>) -> T,
+) -> Result<(Status, T), Error> {
     let (site, mut unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?;
     let found = options
         .plan
@@ -302,7 +312,7 @@ pub fn status(
         }
     }
     status.tenant_problems = status.lines(Owner::Tenant);
-    Ok(status)
+    Ok((status, inspect(&site, &view)))
 }
 
 /// `unreachable`: the hosts that were not inspected, with the reasons.

@@ -3,21 +3,25 @@
 use std::collections::BTreeMap;
 
 use broker::driver::{Report, Target};
+use broker::model::access_log::{LogPage, LogQuery, RouterLog};
 use broker::model::clock::Millis;
 use broker::model::record::{Domain, Drift};
 use broker::model::traffic::{Counts, Reading};
 use config::cluster::ClusterSpec;
 use config::roles::Role;
+use registry_client::access_log::{AccessLogQuery, HostRequests, RecentRequest, RecentRequests};
 use registry_client::traffic::{RouterTraffic, TenantTraffic};
+use tenant_api::{HostTraffic, LoggedRequest};
 
 use crate::model::problem::{Code, Owner};
 use crate::operations::{Preview, Status};
 
-/// `files`: the target's cluster file, and its previous one.
+/// `files`: the target's cluster file, and its previous one. `for_tenant` has the fields that the status lacks.
 pub(super) fn of<'a>(
     status: &Status,
     target: &'a Target,
     files: impl Iterator<Item = &'a ClusterSpec>,
+    mut for_tenant: Report,
 ) -> Report {
     // An abandoned node may be in no list any more. The broker names nodes after their role.
     let role = |name: &str| {
@@ -57,6 +61,9 @@ pub(super) fn of<'a>(
         problems.push((blocker.code, format!("cannot be repaired: {blocker}")));
     }
     let of_domains = status.problems.iter().filter(|it| it.code == Code::Domain);
+    if let Some(applications) = &mut for_tenant.applications {
+        applications.volumes = status.volumes.usage();
+    }
 
     Report {
         codes: problems.iter().map(|(code, _)| code.name()).collect(),
@@ -98,6 +105,7 @@ pub(super) fn of<'a>(
         components: status.components.clone(),
         is_blocked: !blockers.is_empty(),
         drift: status.pending.as_ref().map_or(Drift::None, drift),
+        ..for_tenant
     }
 }
 
@@ -117,6 +125,45 @@ pub(super) fn reading((router, traffic): (String, Option<RouterTraffic>)) -> Rea
         router,
         clusters: traffic.map(|it| it.tenants.into_iter().map(counts).collect()),
     }
+}
+
+pub(super) fn log_filter(query: &LogQuery, router: &str) -> AccessLogQuery {
+    AccessLogQuery {
+        after: query.cursor.position(router),
+        host: query.host.clone(),
+        min_status: Some(*query.statuses.start()),
+        max_status: Some(*query.statuses.end()),
+        limit: query.limit.try_into().ok(),
+    }
+}
+
+pub(super) fn router_log((router, response): (String, Option<RecentRequests>)) -> RouterLog {
+    let request = |it: RecentRequest| LoggedRequest {
+        time: it.time,
+        client: it.client,
+        method: it.method,
+        host: it.host,
+        path: it.path,
+        status: it.status,
+        response_bytes: it.response_bytes,
+        duration_microseconds: it.duration_microseconds,
+        user_agent: it.user_agent,
+        reason: it.reason,
+        explanation: None,
+    };
+    let host = |it: HostRequests| HostTraffic {
+        host: it.host,
+        requests: it.requests,
+        client_errors: it.client_errors,
+        server_errors: it.server_errors,
+    };
+    let page = response.map(|it| LogPage {
+        requests: it.requests.into_iter().map(request).collect(),
+        position: it.position,
+        skipped: it.skipped,
+        hosts: it.hosts.into_iter().map(host).collect(),
+    });
+    RouterLog { router, page }
 }
 
 /// A time that cannot be read counts as long ago.

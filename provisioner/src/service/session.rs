@@ -94,13 +94,21 @@ impl<'a> Session<'a> {
             generation: Some(self.generation),
             ..Environment::new(self.client, holder, self.workspace.state.clone())
         };
-        operation(&environment).map_err(|error| held().causes.failure(&error))
+        operation(&environment).map_err(|error| {
+            // Other steps continue after a failure. The broker takes the last report for the step that failed.
+            if let Some(phase) = held().failed_phase {
+                context.progress(activity(phase));
+            }
+            held().causes.failure(&error)
+        })
     }
 }
 
 #[derive(Default)]
 struct Progress {
     phase: Option<Phase>,
+    /// That of the first step that failed.
+    failed_phase: Option<Phase>,
     causes: Causes,
 }
 
@@ -120,6 +128,13 @@ impl Progress {
                     "{} (step {number} of {total})",
                     activity(step.phase_id)
                 ))
+            }
+            Event::StepFinished {
+                step,
+                error: Some(_),
+            } => {
+                self.failed_phase.get_or_insert(step.phase_id);
+                None
             }
             _ => None,
         }

@@ -80,11 +80,21 @@ impl Broker {
 
     #[track_caller]
     fn with_session(&self, login: Reply) -> Client {
-        let (mut client, session) = (self.visitor(), login.expect(200));
-        client.headers += &format!(
-            "Authorization: Bearer {}\r\n",
-            session["token"].as_str().expect("it has a token")
-        );
+        self.with_token(login.expect(200)["token"].as_str().expect("it has a token"))
+    }
+
+    /// A client with a new API token of the account `acme`, which `admin` asks for with this request.
+    #[must_use]
+    #[track_caller]
+    pub fn with_api_token(&self, admin: &Client, name: &str, request: &Value) -> Client {
+        self.with_session(admin.call("POST", &format!("accounts/acme/tokens/{name}"), request))
+    }
+
+    /// A client with this bearer token.
+    #[must_use]
+    pub fn with_token(&self, token: &str) -> Client {
+        let mut client = self.visitor();
+        client.headers += &format!("Authorization: Bearer {token}\r\n");
         client
     }
 }

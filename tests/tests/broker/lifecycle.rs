@@ -43,7 +43,7 @@ fn an_order_without_enough_hosts_fails_and_releases_what_it_got() {
         api.wait("a"),
         json!({
             "state": "failed",
-            "description": "Updating the cluster failed: no suitable host is available",
+            "description": "Updating the cluster failed: no suitable host is available; the cause is on the platform's side: try again later, or contact the operator",
             "instance_usable": true,
             "update_repeatable": true,
         })
@@ -65,7 +65,7 @@ fn a_failing_creation_is_retried_then_destroyed_and_hides_the_cause() {
     let broker = Broker::start(json!({}));
     let (api, failing) = (broker.client(), broker.world.fail(Verb::Apply, "", "step"));
     api.provision("a", "single", json!({})).expect(202);
-    let description = "Creating the cluster failed: a step failed";
+    let description = "Creating the cluster failed: a step failed; the cause is on the platform's side: try again later, or contact the operator";
     assert_eq!(api.wait("a")["description"], description);
     assert_eq!(failing.hits(), 3);
     broker.world.wait("the release", |it| it.hosts.is_empty());

@@ -178,7 +178,7 @@ fn an_attempt_that_exceeds_the_timeout_is_cancelled() {
     let broker = Broker::start(json!({"operations": {"timeout": "300ms", "attempts": 2}}));
     let (api, _blocked) = (broker.client(), broker.world.block(Verb::Apply, ""));
     api.provision("a", "single", json!({})).expect(202);
-    let description = "Creating the cluster failed: the operation timed out";
+    let description = "Creating the cluster failed: the operation timed out; the cause is on the platform's side: try again later, or contact the operator";
     assert_eq!(api.wait("a")["description"], description);
     broker.world.wait("the release", |it| it.hosts.is_empty());
 }

@@ -69,8 +69,30 @@ fn every_route_refuses_another_tenant_a_viewer_and_a_visitor() {
     admin
         .call("PUT", &format!("{SHOP}/credentials/ci"), &json!({}))
         .expect(200);
+    let token_with = |name, request| broker.with_api_token(&admin, name, &request);
+    let admin_token = token_with(
+        "admin",
+        json!({"role": "admin", "clusters": ["lab", "sh*"]}),
+    );
+    let viewer_token = token_with("viewer", json!({}));
+    let elsewhere = token_with(
+        "elsewhere",
+        json!({"role": "admin", "clusters": ["sho", "shop-*"]}),
+    );
+    let revoked = token_with("revoked", json!({"role": "admin"}));
+    admin
+        .call("DELETE", "accounts/acme/tokens/revoked", &Value::Null)
+        .expect(204);
+    let secret = admin_token.headers.rsplit('_').next().unwrap().trim();
+    let renamed = broker.with_token(&format!("gatehouse-token_acme_viewer_{secret}"));
+    let moved = broker.with_token(&format!("gatehouse-token_platform_admin_{secret}"));
+    assert_eq!(get(&elsewhere, CLUSTERS)["clusters"], json!([]));
     let state = || {
         (
+            get(&admin, "accounts/acme/tokens")["tokens"]
+                .as_array()
+                .unwrap()
+                .len(),
             get(&admin, CLUSTERS),
             get(&admin, &format!("{SHOP}/credentials")),
         )
@@ -101,12 +123,36 @@ fn every_route_refuses_another_tenant_a_viewer_and_a_visitor() {
             public.insert(name);
             continue;
         }
-        for client in [&broker.visitor(), &ambient, &forged] {
+        for client in [
+            &broker.visitor(),
+            &ambient,
+            &forged,
+            &revoked,
+            &renamed,
+            &moved,
+        ] {
             assert_eq!(client.call(method, path, body).status, 401, "{name}");
+        }
+        let needs = |scope: &str| {
+            security["session"]
+                .as_array()
+                .is_some_and(|it| it.contains(&json!(scope)))
+        };
+        if needs("login") {
+            assert_eq!(admin_token.call(method, path, body).status, 403, "{name}");
         }
         if !path.starts_with("accounts/") {
             continue;
         }
+        if path.starts_with(SHOP) {
+            assert_eq!(elsewhere.call(method, path, body).status, 403, "{name}");
+        }
+        let of_other = path.replace("/acme/", "/platform/");
+        assert_eq!(
+            admin_token.call(method, &of_other, body).status,
+            404,
+            "{name}"
+        );
         let absent = other
             .call(method, &path.replace("/acme/", "/none/"), body)
             .expect(404);
@@ -115,15 +161,21 @@ fn every_route_refuses_another_tenant_a_viewer_and_a_visitor() {
             absent.to_string().replace("none", "acme"),
             "{name}"
         );
-        if method != "PUT" || *path != SHOP {
-            let own = other.call(method, &path.replace("/acme/", "/platform/"), body);
+        if !["create_cluster", "create_api_token"].contains(&name) {
+            let own = other.call(method, &of_other, body);
             assert!(
-                own.status == 404 || own.body["clusters"] == json!([]),
+                own.status == 404
+                    || [&own.body["clusters"], &own.body["tokens"]].contains(&&json!([])),
                 "{name}: {own:?}"
             );
         }
         let reply = viewer.call(method, path, body);
-        if security["session"] == json!(["admin"]) {
+        assert_eq!(
+            viewer_token.call(method, path, body).status,
+            reply.status,
+            "{name}"
+        );
+        if needs("admin") {
             assert_eq!(reply.status, 403, "{name}");
         } else {
             let text = reply.expect(200).to_string();
@@ -136,7 +188,7 @@ fn every_route_refuses_another_tenant_a_viewer_and_a_visitor() {
     }
     assert_eq!(
         (public.len(), for_viewers.len()),
-        (4, 6),
+        (4, 7),
         "{public:?} {for_viewers:?}"
     );
     assert_eq!(state(), before);
@@ -161,15 +213,18 @@ fn every_route_refuses_another_tenant_a_viewer_and_a_visitor() {
     );
 
     // The refusals above were for want of a right, not for a mistake in the request.
-    for (method, path, body, _) in operations(&document)
+    for (method, path, body, operation) in operations(&document)
         .iter()
         .filter(|it| it.1.starts_with("accounts/"))
     {
-        let status = admin.call(method, path, body).status;
-        assert!(
-            ![400, 401, 403, 405, 415].contains(&status),
-            "{method} {path}: {status}"
-        );
+        let takes_token = !operation["security"].to_string().contains("login");
+        for client in std::iter::once(&admin).chain(takes_token.then_some(&admin_token)) {
+            let status = client.call(method, path, body).status;
+            assert!(
+                ![400, 401, 403, 405, 415].contains(&status),
+                "{method} {path}: {status}"
+            );
+        }
     }
 }
 

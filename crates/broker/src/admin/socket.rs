@@ -23,7 +23,7 @@ use crate::model::rejection::Rejection;
 use crate::replication;
 use crate::shared::Broker;
 use crate::state::{self, Dump};
-use crate::storage::database::keys;
+use crate::storage::database::{delete_all, keys};
 use crate::storage::view::wait_until;
 use crate::transactions::operator::{self, rollouts};
 
@@ -152,6 +152,15 @@ async fn bindings(
             )));
         }
         BindingSelection::Account(name) => {
+            if revokes {
+                // An API token could create new bindings.
+                let count = delete_all(&broker.store, &keys::api_token(name, "")).await?;
+                tracing::info!(
+                    account = name,
+                    count,
+                    "revoked the API tokens of an account for the operator"
+                );
+            }
             let all = broker.view.snapshot().clusters.into_iter().map(|it| it.0);
             (all.filter(|it| it.account == *name).collect(), None)
         }

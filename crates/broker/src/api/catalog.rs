@@ -2,15 +2,17 @@
 
 use config::broker::{PlansFile, Release, ServicePlan};
 use config::cluster::MAX_DOMAINS;
+use config::limits::MAX_LIMIT;
 use config::plans::Plan;
 use config::route::AddressList;
 use serde_json::{Value, json};
 
+use crate::driver::ReleaseFeatures;
 use crate::model::parameters::MAX_CLAIMS;
 use crate::model::parameters::access::{ROLES, expires};
 
-pub(crate) fn catalog(plans: &PlansFile) -> Value {
-    let listed = plans.plans.iter().map(|it| plan(it, plans));
+pub(crate) fn catalog(plans: &PlansFile, features: ReleaseFeatures) -> Value {
+    let listed = plans.plans.iter().map(|it| plan(it, plans, features));
     json!({"services": [{
         "id": plans.service.id,
         "name": plans.service.name,
@@ -32,7 +34,7 @@ pub(crate) fn maintenance_info(release: &Release) -> Value {
     })
 }
 
-pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
+pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile, features: ReleaseFeatures) -> Value {
     let text = json!({"type": "string"});
     let list = |description: &str, most: usize| json!({"description": description, "type": "array", "items": text, "maxItems": most});
     let mut update = json!({
@@ -45,6 +47,13 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
         "domains": list("Your own host names for applications", MAX_DOMAINS),
         "api_allow": list("Address ranges that may reach the API", AddressList::MAX_RANGES),
         "apps_allow": list("Address ranges that may reach applications", AddressList::MAX_RANGES),
+        "apps_deny": list("Address ranges that may not reach applications", AddressList::MAX_RANGES),
+        "apps_rate_limit": {
+            "description": "Requests per second that one client address may send to applications, on each router; 0 for no limit of your own",
+            "type": "integer",
+            "minimum": 0,
+            "maximum": MAX_LIMIT,
+        },
         "gateway": {
             "description": "true for the Gateway API, or your own controller's Service as NAMESPACE/SERVICE:PORT",
             "type": ["boolean", "string"],
@@ -69,6 +78,11 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
             "type": "string",
         },
     });
+    if !features.has_gateway {
+        update["gateway"]["description"] =
+            json!("Your own controller's Service, as NAMESPACE/SERVICE:PORT");
+        update["gateway"]["not"] = json!({"enum": [true]});
+    }
     if plan.topology == Plan::Clustered {
         update["workers"] = json!({
             "description": "Number of workers",

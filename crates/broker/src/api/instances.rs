@@ -53,7 +53,7 @@ pub(super) async fn provision(
         .map_or(Ok(()), check_id)?;
     order.parameters.check_for_new()?;
     call.query.require_async()?;
-    let cluster = instances::provision(&broker, &order, Ids::Unique).await?;
+    let cluster = instances::provision(&broker, &order, Ids::Unique, &call.account.name).await?;
     let body = json!({"metadata": metadata(&cluster, &broker)});
     Ok(match cluster.phase {
         Phase::Running => Json(body).into_response(),
@@ -74,9 +74,13 @@ pub(super) async fn update(
         upgrades: body.asks_for_latest(&broker.plans)?,
     };
     call.query.require_async()?;
-    let cluster = instances::update(&broker, &call.account.name, &call.instance_id, |_| {
-        change.clone()
-    })
+    let cluster = instances::update(
+        &broker,
+        &call.account.name,
+        &call.instance_id,
+        &call.account.name,
+        |_| change.clone(),
+    )
     .await?;
     Ok(match cluster.operation.is_in_progress() {
         true => accepted(&cluster.operation, json!({})),
@@ -90,7 +94,13 @@ pub(super) async fn deprovision(
 ) -> Result<Response, Rejection> {
     call.query.require_ids()?;
     call.query.require_async()?;
-    let cluster = instances::deprovision(&broker, &call.account.name, &call.instance_id).await?;
+    let cluster = instances::deprovision(
+        &broker,
+        &call.account.name,
+        &call.instance_id,
+        &call.account.name,
+    )
+    .await?;
     Ok(accepted(&cluster.operation, json!({})))
 }
 

@@ -3,10 +3,12 @@
 //! A session is a bearer token, never a cookie: tenants' applications can set cookies for the broker's parent domain, and
 //! browsers send cookies along with those applications' requests.
 
+pub(super) mod api_tokens;
 pub(super) mod attempts;
 pub(super) mod oidc;
 mod recheck;
 mod renewals;
+mod session_list;
 mod sessions;
 mod shared_grant;
 mod token;
@@ -19,6 +21,7 @@ use tenant_api::{Membership, Role};
 
 use self::oidc::Provider;
 pub(crate) use self::renewals::Renewals;
+pub(super) use self::sessions::Origin;
 use super::accounts::Accounts;
 use crate::model::clock::{Millis, rfc3339_seconds};
 use crate::model::rejection::Rejection;
@@ -31,17 +34,44 @@ pub(crate) struct Logins {
     pub(crate) renewals: Renewals,
 }
 
-/// The holder of a valid session.
+/// The holder of a valid session or API token.
 pub(super) struct User {
     /// Stable, and safe in keys and names.
     pub(super) id: String,
     /// For people and the audit log.
     pub(super) name: String,
-    pub(super) is_person: bool,
+    pub(super) kind: UserKind,
     pub(super) accounts: Vec<(Arc<Account>, Role)>,
+    /// A person's groups that some account names.
+    pub(super) groups: Vec<String>,
+    /// When the session began or the API token was created; zero if that is unknown.
+    pub(super) started: Millis,
     pub(super) expires: Millis,
-    /// The session's key in the store.
+    /// An API token's limit to some clusters.
+    clusters: Option<Vec<String>>,
+    /// The key of the session or the API token in the store.
     key: String,
+}
+
+/// How a [`User`] has proved who they are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UserKind {
+    /// Through the OIDC provider.
+    Person,
+    /// With an account's password.
+    Account,
+    ApiToken,
+}
+
+impl UserKind {
+    /// What precedes the user's name in the audit log and in RBAC.
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Person => "user",
+            Self::Account => "account",
+            Self::ApiToken => "token",
+        }
+    }
 }
 
 /// How current a person's groups must be for a request.
@@ -58,6 +88,10 @@ pub(super) enum GroupCheck {
 pub(super) enum LoginError {
     #[error("the session is missing or has ended: log in")]
     NoSession,
+    #[error(
+        "the API token is wrong, revoked or expired: ask an administrator of the account for a new one"
+    )]
+    NoApiToken,
     #[error("{name} is in no group that has access ({claims}): ask the operator")]
     NoAccount {
         name: String,
@@ -123,8 +157,29 @@ impl Logins {
 impl User {
     /// The user in the audit log.
     pub(super) fn who(&self) -> String {
-        let kind = if self.is_person { "user" } else { "account" };
-        format!("{kind} {}", self.name)
+        match (self.kind, &self.accounts[..]) {
+            (UserKind::ApiToken, [(account, _)]) => format!("token {}/{}", account.name, self.name),
+            (kind, _) => format!("{} {}", kind.as_str(), self.name),
+        }
+    }
+
+    /// The user, as other members of the account see them.
+    pub(super) fn label(&self) -> String {
+        match self.kind {
+            UserKind::ApiToken => format!("token {}", self.name),
+            UserKind::Person | UserKind::Account => self.name.clone(),
+        }
+    }
+
+    /// Whether a cluster of this name is within an API token's limit. Everybody else may use all clusters of their accounts.
+    pub(super) fn may_use(&self, cluster: &str) -> bool {
+        let covers = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(prefix) => cluster.starts_with(prefix),
+            None => pattern == cluster,
+        };
+        self.clusters
+            .as_ref()
+            .is_none_or(|it| it.iter().any(covers))
     }
 
     pub(super) fn session(&self) -> tenant_api::Session {
@@ -133,7 +188,7 @@ impl User {
             role: (*role).into(),
         };
         tenant_api::Session {
-            user: self.name.clone(),
+            user: self.label(),
             accounts: self.accounts.iter().map(membership).collect(),
             expires: rfc3339_seconds(self.expires),
         }

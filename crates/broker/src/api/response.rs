@@ -11,6 +11,9 @@ use crate::model::rejection::Rejection;
 
 /// How long a platform should wait before it polls again.
 const POLL_SECONDS: &str = "5";
+const CANCELLING: &str = "Cancelling the update";
+const PLATFORM_ADVICE: &str =
+    "the cause is on the platform's side: try again later, or contact the operator";
 
 pub(super) fn error(status: StatusCode, description: &str) -> Response {
     (status, Json(json!({"description": description}))).into_response()
@@ -77,14 +80,33 @@ pub(super) fn describe(
         OperationKind::Unbind => ("Revoking the kubeconfig", "The kubeconfig is revoked"),
     };
     let [doing, done] = request.map_or([doing, done], VolumeRequest::titles);
-    let cause = operation.failure.as_ref().map(|it| it.for_tenant());
-    match (operation.state, progress, cause) {
+    let Some(failure) = &operation.failure else {
+        return match (operation.state, &operation.cancelled_by) {
+            (OperationState::Succeeded, _) => done.to_owned(),
+            (OperationState::Failed, _) => format!("{doing} was cancelled by a delete"),
+            (OperationState::InProgress, Some(_)) => CANCELLING.to_owned(),
+            (OperationState::InProgress, None) => progress.unwrap_or(doing).to_owned(),
+        };
+    };
+    let mut cause = failure.for_tenant();
+    // A step's text starts with the title of the operation.
+    let step = operation
+        .failed_step
+        .as_deref()
+        .and_then(|it| it.split_once(": "));
+    if let Some((_, step)) = step.filter(|_| !failure.is_tenants()) {
+        cause = format!("{cause} while {step}");
+    }
+    match (operation.state, &operation.cancelled_by, progress) {
         (OperationState::Succeeded, ..) => done.to_owned(),
-        (OperationState::Failed, _, Some(cause)) => format!("{doing} failed: {cause}"),
-        (OperationState::Failed, _, None) => format!("{doing} was cancelled by a delete"),
-        (OperationState::InProgress, Some(progress), _) => progress.to_owned(),
-        (OperationState::InProgress, None, Some(cause)) => format!("{doing}: {cause}; retrying"),
-        (OperationState::InProgress, None, None) => doing.to_owned(),
+        (OperationState::Failed, Some(user), _) => format!("{doing} was cancelled by {user}"),
+        (OperationState::Failed, ..) if failure.is_tenants() => format!("{doing} failed: {cause}"),
+        (OperationState::Failed, ..) => format!("{doing} failed: {cause}; {PLATFORM_ADVICE}"),
+        (OperationState::InProgress, Some(_), _) => CANCELLING.to_owned(),
+        (OperationState::InProgress, None, Some(progress)) => {
+            format!("{progress}; attempt {} failed: {cause}", operation.failures)
+        }
+        (OperationState::InProgress, None, None) => format!("{doing}: {cause}; retrying"),
     }
 }
 

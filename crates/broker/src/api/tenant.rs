@@ -3,11 +3,14 @@
 //! A handler gets an account only from the extractors in [`access`], which check the user's role.
 
 mod access;
+mod access_log;
+mod api_tokens;
 mod clusters;
 mod credentials;
 mod error;
 mod reports;
 mod sessions;
+mod user_tokens;
 
 use std::sync::{Arc, Mutex};
 
@@ -44,7 +47,12 @@ struct Api {
     failures: Arc<Failures>,
     /// The only peers whose `X-Forwarded-For` is trusted.
     routers: Vec<IpRange>,
+    log_readers: access_log::Readers,
 }
+
+/// Marks the response to a request that could have changed the store, and has not.
+#[derive(Clone, Copy)]
+struct StoreUnchanged;
 
 pub(super) fn routes(
     broker: &Arc<Broker>,
@@ -58,6 +66,7 @@ pub(super) fn routes(
         auditor: Arc::clone(auditor),
         logins: Arc::new(logins),
         attempts: Mutex::default(),
+        log_readers: access_log::Readers::default(),
         failures,
         routers: routers
             .into_iter()
@@ -97,7 +106,7 @@ pub fn document() -> serde_json::Value {
     #[openapi(
         info(
             title = "Gatehouse tenant API",
-            description = "Orders and manages an account's clusters. Requests for an account are safe to repeat, except that a volume backup or restore that has finished runs again. Only an administrator may use an operation whose security requirement has the scope `admin`.",
+            description = "Orders and manages an account's clusters. Requests for an account are safe to repeat, except that a volume backup or restore that has finished runs again, and that an API token is created and shown only once. The bearer token is that of a session, or an API token. Only an administrator may use an operation whose security requirement has the scope `admin`, and no API token may use one with the scope `login`.",
             license(name = "Apache-2.0")
         ),
         components(schemas(tenant_api::Problem, tenant_api::TrafficRange))
@@ -130,6 +139,8 @@ fn public() -> OpenApiRouter<Arc<Api>> {
 fn of_users() -> OpenApiRouter<Arc<Api>> {
     OpenApiRouter::new()
         .routes(routes!(sessions::get_session))
+        .routes(routes!(sessions::list_sessions))
+        .routes(routes!(sessions::end_session))
         .routes(routes!(clusters::list_plans))
 }
 
@@ -150,7 +161,14 @@ fn of_accounts() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(clusters::add_domain, clusters::remove_domain))
         .routes(routes!(clusters::list_volumes))
         .routes(routes!(clusters::get_traffic))
-        .routes(routes!(credentials::issue_token))
+        .routes(routes!(clusters::cancel_update))
+        .routes(routes!(access_log::get_access_log))
+        .routes(routes!(api_tokens::list_api_tokens))
+        .routes(routes!(
+            api_tokens::create_api_token,
+            api_tokens::revoke_api_token
+        ))
+        .routes(routes!(user_tokens::issue_token))
         .routes(routes!(credentials::list_credentials))
         .routes(routes!(
             credentials::get_credential,
@@ -188,7 +206,14 @@ async fn authenticated(
         .ok_or(LoginError::NoSession)?
         .1
         .to_owned();
-    let user = api.logins.resume(&api.broker, &token, check).await?;
+    let user = match token.strip_prefix(tenant_api::API_TOKEN_PREFIX) {
+        Some(text) => api.logins.verify_api_token(&api.broker, text).await,
+        None => api.logins.resume(&api.broker, &token, check).await,
+    };
+    if matches!(user, Err(LoginError::NoApiToken)) {
+        Entry::of(&request).rejected(None, &api.failures);
+    }
+    let user = user?;
     if let Some(place) = request.extensions().get::<Arc<Place>>() {
         place.is_known();
     }
@@ -210,7 +235,8 @@ async fn audited(
         api.auditor.confirm(store).await.map_err(unavailable)?;
     }
     let response = next.run(request).await;
-    if is_change && response.status().is_success() {
+    let is_unchanged = response.extensions().get::<StoreUnchanged>().is_some();
+    if is_change && response.status().is_success() && !is_unchanged {
         api.auditor.record_change(store).await;
     }
     Ok(response)

@@ -73,6 +73,7 @@ pub(crate) fn run(
         Command::Undelete(backup) => {
             orders::undelete(cluster, backup.as_deref(), at)?;
             cluster.settings = Some(settings.clone());
+            cluster.operation.requested_by = Some(OPERATOR.to_owned());
         }
         Command::Delete { .. } if cluster.phase == Phase::Deleted => {}
         Command::Delete { accept_data_loss } => {
@@ -85,11 +86,18 @@ pub(crate) fn run(
                 )));
             }
             orders::delete(cluster, at.now);
+            cluster
+                .operation
+                .requested_by
+                .get_or_insert_with(|| OPERATOR.to_owned());
             (cluster.phase, cluster.operation.not_before) = (Phase::Deleting, 0);
         }
     }
     Ok(())
 }
+
+/// The operator, in a cluster's history.
+const OPERATOR: &str = "the operator";
 
 fn replace(
     cluster: &mut Cluster,

@@ -7,7 +7,7 @@ use config::net::format_duration;
 use config::roles::Role;
 
 use crate::decisions::slots::Review;
-use crate::decisions::volumes;
+use crate::decisions::{applications, volumes};
 use crate::driver::{NodeFacts, Report};
 use crate::model::bounds::{MAX_ITEMS, bounded, cut};
 use crate::model::clock::{Millis, after, rfc3339_seconds};
@@ -45,6 +45,10 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         },
         certificate_days: report.certificate_days,
         systems: report.systems.clone(),
+        applications: report.applications.as_ref().map(applications::bounded),
+        usage: applications::usage(&report.usage, &before.usage),
+        // A token needs it also while no master can be reached over SSH.
+        api_ca: report.api_ca.clone().or(before.api_ca),
         // A check that could not run reports none.
         components: match report.components.is_empty() {
             true => before.components,

@@ -1,6 +1,7 @@
 //! What a provision, update or deprovision request does to a cluster's record. Pure.
 
 mod restore;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -96,6 +97,8 @@ pub(crate) fn create(
         maintenance: None,
         sweep_at: None,
         purge_at: None,
+        has_broker_login: true,
+        token_keys: None,
     })
 }
 
@@ -159,6 +162,7 @@ pub(crate) fn update(
     }
     if cluster.operation.is_in_progress() {
         let is_repeat = cluster.operation.kind == OperationKind::Update
+            && cluster.operation.cancelled_by.is_none()
             && request == cluster.volume_request()
             && shape == cluster.shape
             && (claims.is_empty()
@@ -182,6 +186,7 @@ pub(crate) fn update(
     }
     if let Some(request) = request {
         cluster.begin(OperationKind::Update, now);
+        cluster.operation.request = Some(summary::of_volumes(request));
         cluster.volumes.request = Some(request.clone());
         return Ok(());
     }
@@ -191,12 +196,40 @@ pub(crate) fn update(
     }
     check_sizes(cluster, &shape)?;
     accept_loss(cluster, &shape, claims)?;
+    let summary = summary::of_update(&cluster.shape, &shape, target.as_ref(), claims, plans);
     let previous = std::mem::replace(&mut cluster.shape, shape);
     if target.is_some() || !previous.has_same_hosts(&cluster.shape) {
         cluster.previous_shape = Some(previous);
         cluster.target_release = target;
         cluster.begin(OperationKind::Update, now);
+    } else if summary.is_some() {
+        cluster.record_completed_update(now);
+    } else {
+        return Ok(());
     }
+    cluster.operation.request = summary;
+    Ok(())
+}
+
+/// Asks the update in progress to stop. Its job then gives it up like one that has failed, unless it has just finished.
+pub(crate) fn cancel(cluster: &mut Cluster, user: &str) -> Result<(), Rejection> {
+    let operation = &cluster.operation;
+    if operation.cancelled_by.is_some() {
+        return Ok(());
+    }
+    if !cluster.has_cancellable_update() {
+        let reason = match operation.kind {
+            _ if !operation.is_in_progress() => "the cluster has no operation in progress",
+            OperationKind::Create => "the cluster is being created: delete it instead",
+            OperationKind::Update => {
+                "a backup or restore of volumes cannot be cancelled: wait for it to finish"
+            }
+            _ => "a deletion cannot be cancelled: undelete the cluster when it has finished",
+        };
+        return Err(Rejection::Conflict(reason.to_owned()));
+    }
+    cluster.operation.cancelled_by = Some(user.to_owned());
+    cluster.operation.not_before = 0;
     Ok(())
 }
 

@@ -1,13 +1,11 @@
-//! The short-lived bindings behind a logged-in user's kubectl. Pure.
+//! The short-lived bindings behind a logged-in user's kubectl, on a cluster that is too old for signed tokens. Pure.
 
 use std::time::Duration;
 
 use crate::model::clock::{Millis, after};
 use crate::model::parameters::Access;
-use crate::model::record::{Binding, OperationKind, OperationState};
+use crate::model::record::{Binding, OperationKind, OperationState, TOKEN_LIFETIME};
 
-/// Kubernetes issues no shorter token.
-const LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// A token with less time left is not handed out again.
 const REUSE_MARGIN: Duration = Duration::from_secs(3 * 60);
 /// A name that a user chooses has no dot.
@@ -19,7 +17,7 @@ pub(crate) fn access(role: &str) -> Access {
     Access {
         role: role.to_owned(),
         namespace: None,
-        lifetime_seconds: LIFETIME.as_secs(),
+        lifetime_seconds: TOKEN_LIFETIME.as_secs(),
     }
 }
 
@@ -27,8 +25,15 @@ pub(crate) fn is_users(binding: &Binding) -> bool {
     binding.id.starts_with(PREFIX) && binding.created_by.is_some()
 }
 
-/// The ID of the binding that a user gets now: one that it has, or a new one.
-pub(crate) fn id_for(all: &[Binding], user: &str, role: &str, now: Millis) -> String {
+/// The ID of the binding that a user gets now: one that it has, or a new one. A session that began at `logged_in` gets none from
+/// before that, so a new login replaces a token that was revoked in the cluster.
+pub(crate) fn id_for(
+    all: &[Binding],
+    user: &str,
+    role: &str,
+    logged_in: Millis,
+    now: Millis,
+) -> String {
     let own = format!("{PREFIX}{user}.{role}.");
     let is_usable = |it: &&Binding| match it.expires {
         Some(expires) => {
@@ -36,7 +41,8 @@ pub(crate) fn id_for(all: &[Binding], user: &str, role: &str, now: Millis) -> St
         }
         None => it.operation.is_doing(OperationKind::Bind),
     };
-    let mut usable = all.iter().filter(is_usable).map(|it| &it.id);
+    let recent = all.iter().filter(|it| it.operation.started >= logged_in);
+    let mut usable = recent.filter(is_usable).map(|it| &it.id);
     let found = usable.find(|it| it.starts_with(&own));
     found
         .cloned()
@@ -60,7 +66,7 @@ mod tests {
         let mut all: Vec<Binding> = Vec::new();
         for now in (0..30 * 86_400_000).step_by(97_000) {
             all.retain(|it| !is_spent(it, now));
-            let id = id_for(&all, "ann", "view", now);
+            let id = id_for(&all, "ann", "view", 0, now);
             if all.iter().all(|it| it.id != id) {
                 all.push(Binding {
                     cluster: "k1".to_owned(),
@@ -70,16 +76,21 @@ mod tests {
                     access: access("view"),
                     operation: Operation::new(OperationKind::Bind, now),
                     encrypted: None,
-                    expires: Some(after(now, LIFETIME)),
+                    expires: Some(after(now, TOKEN_LIFETIME)),
                     created_by: Some("ann".to_owned()),
+                    downloaded_by: Vec::new(),
                 });
             }
             let given = all.iter().find(|it| it.id == id).unwrap();
             assert!(given.expires >= Some(after(now, REUSE_MARGIN)) && all.len() <= 2);
         }
         let now = all[all.len() - 1].expires.unwrap() - 590_000;
-        for (user, role) in [("an", "view"), ("ann", "cluster-admin")] {
-            let id = id_for(&all, user, role, now);
+        for (user, role, logged_in) in [
+            ("an", "view", 0),
+            ("ann", "cluster-admin", 0),
+            ("ann", "view", now),
+        ] {
+            let id = id_for(&all, user, role, logged_in, now);
             assert!(all.iter().all(|it| it.id != id));
         }
     }

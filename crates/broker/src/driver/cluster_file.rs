@@ -35,6 +35,7 @@ pub(crate) fn target(
     shape: &Shape,
     release: &Release,
     shared: &Template,
+    token_keys: &[String],
     config: &BrokerConfig,
 ) -> Target {
     let file = |masters: &[&Slot], workers: &[&Slot]| {
@@ -44,6 +45,9 @@ pub(crate) fn target(
         file["plan"] = json!(shape.topology);
         file["version"] = json!(release.kubernetes);
         file["bundle"] = json!(release.bundle);
+        if !token_keys.is_empty() {
+            file["broker_login"] = json!({"keys": token_keys});
+        }
         file["masters"] = hosts(masters, shape);
         file["workers"] = hosts(workers, shape);
         format!("{file:#}\n")
@@ -187,6 +191,7 @@ mod tests {
             &cluster.shape,
             &cluster.release,
             shared,
+            &[],
             &fixtures::config(),
         );
         let parse = |text: &str| ClusterSpec::parse(text, &target.base).unwrap();
@@ -251,7 +256,7 @@ mod tests {
         let (mut cluster, shared) = (fixtures::running(), fixtures::plans().cluster);
         cluster.slots[4].state = SlotState::Dead;
         let (shape, release) = (&cluster.shape, &cluster.release);
-        let target = target(&cluster, shape, release, &shared, &fixtures::config());
+        let target = target(&cluster, shape, release, &shared, &[], &fixtures::config());
         let spec = ClusterSpec::parse(&target.dead_workers[0].file, &target.base).unwrap();
         assert_eq!(spec.workers[0].name, cluster.slots[4].name);
         assert_eq!(target.previous, None);

@@ -9,6 +9,8 @@ use crate::model::situation::Situation;
 
 /// How long a loss is shown.
 const LOSS_MILLIS: Millis = 30 * DAY;
+/// The file system needs some of a volume for itself, so writes fail before all of it is in use.
+const FULL_PERCENT: u64 = 85;
 
 pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
     let mut notices = of_data(cluster, at);
@@ -21,6 +23,7 @@ pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
             .iter()
             .flat_map(|it| it.tenant_problems.clone()),
     );
+    notices.extend(of_full_volumes(cluster));
     let (shape, shared) = (
         &cluster.shape,
         cluster
@@ -48,6 +51,18 @@ pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
         }
     }
     notices
+}
+
+fn of_full_volumes(cluster: &Cluster) -> impl Iterator<Item = String> {
+    let applications = cluster.health.iter().flat_map(|it| &it.applications);
+    let volumes = applications.flat_map(|it| &it.volumes);
+    volumes.filter(|it| it.percent() >= FULL_PERCENT).map(|it| {
+        format!(
+            "the volume of {} is {} % full: delete files, or raise the claim's `spec.resources.requests.storage`",
+            it.claim,
+            it.percent()
+        )
+    })
 }
 
 /// The volumes that are lost, unavailable, restored or not backed up.

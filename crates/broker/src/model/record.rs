@@ -1,5 +1,7 @@
 //! What the store holds. A change that an older broker must not overwrite needs a new format in `database`.
 
+mod api_token;
+mod applications;
 mod binding;
 mod cluster;
 mod component;
@@ -10,9 +12,12 @@ mod operation;
 mod rollout;
 mod slot;
 mod system;
+mod token_keys;
 mod volumes;
 
 pub use self::system::System;
+pub(crate) use api_token::ApiToken;
+pub use applications::{Applications, NodeUsage};
 pub use binding::Binding;
 pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Loss, Phase, Shape};
 pub use component::Component;
@@ -23,6 +28,8 @@ pub use host::Host;
 pub use operation::{Operation, OperationKind, OperationState};
 pub use rollout::{Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState};
 pub use slot::{Consent, KeptHost, ReplaceRequest, Slot, SlotState, Stage};
+pub(crate) use token_keys::TOKEN_LIFETIME;
+pub use token_keys::TokenKeys;
 pub use volumes::{VolumeBackup, Volumes};
 
 pub use super::parameters::VolumeRequest;

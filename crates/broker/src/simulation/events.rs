@@ -171,6 +171,14 @@ impl World {
                 .collect();
             change.parameters.accept_data_loss = self.pick(volumes)?;
         }
+        // An impatient tenant cancels the update that is in the way.
+        if cluster.has_cancellable_update() && change.upgrades {
+            let mut cancelled = cluster;
+            orders::cancel(&mut cancelled, "the tenant").ok()?;
+            self.note(&format!("the update of {} is cancelled", cancelled.name));
+            self.put(cancelled);
+            return Some(());
+        }
         self.request(cluster, &change)
     }
 

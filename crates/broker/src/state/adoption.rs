@@ -73,6 +73,8 @@ pub(crate) fn order_of(cluster: &Cluster, shape: &Shape, release: &Release) -> C
         maintenance: None,
         sweep_at: None,
         purge_at: None,
+        has_broker_login: cluster.wants_broker_login(release),
+        token_keys: None,
         ..cluster.clone()
     }
 }

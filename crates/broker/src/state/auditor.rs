@@ -100,7 +100,9 @@ impl Auditor {
                 Event::Put(entry) => &entry.key,
                 Event::Delete(key) => key,
             };
-            key.starts_with(keys::CLUSTERS) || key.starts_with(keys::BINDINGS)
+            let is_revocation =
+                matches!(event, Event::Delete(_)) && key.starts_with(keys::API_TOKENS);
+            is_revocation || key.starts_with(keys::CLUSTERS) || key.starts_with(keys::BINDINGS)
         };
         self.is_due
             .fetch_or(batch.events.iter().any(is_record), Ordering::Relaxed);

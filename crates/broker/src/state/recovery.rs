@@ -19,7 +19,7 @@ use crate::hosts::pool::{Pool, PoolError};
 use crate::hosts::provider::{Acquire, Provider};
 use crate::model::clock::{self, Millis};
 use crate::model::record::{Binding, Cluster, Controls, Phase, Subject};
-use crate::storage::database::{DatabaseError, Transaction, decode, keys};
+use crate::storage::database::{DatabaseError, Transaction, decode, delete_all, keys};
 use crate::storage::key::Key;
 use crate::storage::sealed_order;
 
@@ -132,7 +132,7 @@ impl<'a> Recovery<'a> {
         Ok(Corrections { notes, clusters })
     }
 
-    /// Writes the corrections, pauses the fleet, and makes this store the current one.
+    /// Writes the corrections, revokes all API tokens, pauses the fleet, and makes this store the current one.
     ///
     /// # Errors
     /// If the store or the backup directory cannot be written.
@@ -144,6 +144,8 @@ impl<'a> Recovery<'a> {
         for (before, cluster) in &corrections.clusters {
             self.replace(before, cluster).await?;
         }
+        // Any of them may have been revoked since this copy of the store was made.
+        delete_all(&self.store, keys::API_TOKENS).await?;
         let mut transaction = Transaction::begin(&self.store);
         let mut controls: Controls = transaction.get(keys::CONTROLS).await?.unwrap_or_default();
         controls.set_paused(true);
@@ -340,6 +342,8 @@ impl<'a> Recovery<'a> {
             };
             self.replace(before, &cluster).await?;
         }
+        // Their secrets have the old name, and must not open a later account of that name.
+        delete_all(&self.store, &keys::api_token(old, "")).await?;
         Ok(moved.len())
     }
 

@@ -23,6 +23,7 @@ pub(crate) mod keys {
     pub(crate) const CLAIMS: &str = "claim/";
     /// Followed by a cluster's key, it is claimed like a record's: for its backups, which run beside its other tasks.
     pub(crate) const BACKUPS: &str = "backups-of/";
+    pub(crate) const API_TOKENS: &str = "api-token/";
     pub(crate) const CONTROLS: &str = "controls";
     pub(crate) const OFFSITE_BACKUP: &str = "offsite-backup";
     /// Followed by what only the running brokers need: who leads, who is there, and whose backups are complete.
@@ -52,6 +53,10 @@ pub(crate) mod keys {
     /// Holds the cluster's number of hosts. Unlike the cluster's record, it rarely changes, so quota checks rarely conflict.
     pub(crate) fn usage(tenant: &str, cluster: &str) -> String {
         format!("usage/{tenant} {cluster}")
+    }
+
+    pub(crate) fn api_token(account: &str, name: &str) -> String {
+        format!("{API_TOKENS}{account}/{name}")
     }
 
     /// On a lease, so no backup has it.
@@ -246,6 +251,18 @@ impl<'a, S: TransactionalStore> Transaction<'a, S> {
         Ok(true)
     }
 
+    /// Deletes the keys with this prefix, up to as many as one transaction holds. Returns their number.
+    async fn delete_some(&mut self, prefix: &str) -> Result<usize, DatabaseError> {
+        let entries = self.read(Range::prefix(prefix)).await?;
+        self.changes.deletes = Vec::from_iter(
+            entries
+                .into_iter()
+                .map(|it| it.key)
+                .take(store::MOST_CHANGES),
+        );
+        Ok(self.changes.deletes.len())
+    }
+
     /// `None` after a conflict: read and decide again.
     pub(crate) async fn commit(mut self) -> Result<Option<Revision>, DatabaseError> {
         self.changes.since = self.since.unwrap_or_default();
@@ -256,6 +273,18 @@ impl<'a, S: TransactionalStore> Transaction<'a, S> {
             Committed::Done(revision) => Some(revision),
             Committed::Conflict => None,
         })
+    }
+}
+
+/// Deletes all keys with this prefix, and returns their number.
+pub(crate) async fn delete_all(store: &Store, prefix: &str) -> Result<usize, DatabaseError> {
+    let mut deleted = 0;
+    loop {
+        let mut transaction = Transaction::begin(store);
+        match transaction.delete_some(prefix).await? {
+            0 => return Ok(deleted),
+            count => deleted += transaction.commit().await?.map_or(0, |_| count),
+        }
     }
 }
 

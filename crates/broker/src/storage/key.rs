@@ -1,5 +1,7 @@
 //! The broker's age key, which encrypts backups and the stored credentials of bindings.
 
+mod token_key;
+
 use std::io::{Read as _, Write as _};
 use std::path::Path;
 
@@ -9,6 +11,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
+
+pub(crate) use self::token_key::TokenKey;
 
 const MAX_KEY_FILE: u64 = 64 * 1024;
 
@@ -62,6 +66,13 @@ impl Key {
         let mut active = Vec::from_iter(self.public_keys().map(fingerprint));
         let retired = active.split_off(self.active);
         (active, retired)
+    }
+
+    /// A cluster's signing keys, one for each key of the file. The first is the newest.
+    pub(crate) fn token_keys(&self, cluster: &str) -> impl Iterator<Item = TokenKey> {
+        self.all
+            .lines()
+            .map(move |it| TokenKey::derive(it, cluster))
     }
 
     fn public_keys(&self) -> impl Iterator<Item = age::pq::Recipient> {

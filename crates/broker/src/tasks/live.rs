@@ -14,8 +14,9 @@ use crate::decisions::gate::Permit;
 use crate::decisions::volumes;
 use crate::driver::{self, BackupReport, BackupRules, Context, Report, Target, VolumeChange};
 use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
+use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject};
+use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject, TokenKeys};
 use crate::model::situation::Situation;
 use crate::replication;
 use crate::state::adoption;
@@ -114,14 +115,11 @@ impl Backend for Claim<'_> {
     fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
         let order = adoption::order_of(desired.cluster, desired.shape, desired.release);
         let target = Target {
-            order: Some(sealed_order::seal(
-                &self.broker.key,
-                &order,
-                crate::model::clock::now(),
-            )),
+            order: Some(sealed_order::seal(&self.broker.key, &order, clock::now())),
             ..self.target(desired)
         };
-        self.broker.driver.apply(&target, context)
+        let result = self.broker.driver.apply(&target, context);
+        self.after_installation(desired, result)
     }
 
     fn maintain(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
@@ -129,7 +127,12 @@ impl Backend for Claim<'_> {
     }
 
     fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure> {
-        self.broker.driver.check(&self.target(desired), context)
+        let report = self.broker.driver.check(&self.target(desired), context)?;
+        // A record that was adopted, or that an older broker has written, does not know its keys.
+        if report.is_converged() {
+            self.confirm_token_keys(desired)?;
+        }
+        Ok(report)
     }
 
     fn restore(
@@ -139,9 +142,11 @@ impl Backend for Claim<'_> {
         context: &dyn Context,
     ) -> Result<(), Failure> {
         let file = backups::path(&self.broker.config.backups, &desired.cluster.name, file);
-        self.broker
+        let result = self
+            .broker
             .driver
-            .restore(&self.target(desired), &file, context)
+            .restore(&self.target(desired), &file, context);
+        self.after_installation(desired, result)
     }
 
     fn destroy(
@@ -229,6 +234,7 @@ impl Backend for Claim<'_> {
             &cluster.shape,
             policy.releases.last().unwrap_or(&cluster.release),
             policy.shared(cluster),
+            &[],
             &self.broker.config,
         );
         target.backup = backups::newest(&directory);
@@ -253,6 +259,42 @@ impl Backend for Claim<'_> {
 }
 
 impl Claim<'_> {
+    /// Passes the result of an apply or a restore on. One that skipped only workers has reached every master.
+    fn after_installation(
+        &self,
+        desired: &Desired<'_>,
+        result: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if result
+            .as_ref()
+            .err()
+            .is_none_or(|it| it.kind == FailureKind::Incomplete)
+        {
+            self.confirm_token_keys(desired)?;
+        }
+        result
+    }
+
+    fn confirm_token_keys(&self, desired: &Desired<'_>) -> Result<(), Failure> {
+        if self.broker.features(desired.release).is_none() {
+            return Ok(());
+        }
+        let installed = self.broker.token_keys(desired.cluster, desired.release);
+        let mut confirmed = desired.cluster.token_keys.clone();
+        TokenKeys::confirm(&mut confirmed, &installed, clock::now());
+        let has_broker_login = confirmed.is_some();
+        if confirmed != desired.cluster.token_keys
+            || has_broker_login != desired.cluster.has_broker_login
+        {
+            self.update(&|cluster| {
+                TokenKeys::confirm(&mut cluster.token_keys, &installed, clock::now());
+                cluster.has_broker_login = has_broker_login;
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
     fn share(&self, it: &Desired<'_>) -> Result<(), Failure> {
         replication::share(self.broker, &it.cluster.name).map_err(|error| {
             tracing::warn!(error = format!("{error:#}"), "cannot replicate a backup");
@@ -270,6 +312,7 @@ impl Claim<'_> {
             it.shape,
             it.release,
             it.shared,
+            &self.broker.token_keys(it.cluster, it.release),
             &self.broker.config,
         )
     }

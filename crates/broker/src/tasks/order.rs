@@ -1,7 +1,7 @@
 //! One attempt at a cluster's create, update or delete.
 
 use super::session::Session;
-use super::{attempt, backup, converge, hosts, volumes};
+use super::{attempt, backup, cancelled, converge, hosts, volumes};
 use crate::decisions::gate::{self, Asset};
 use crate::decisions::schedule::{self, Task};
 use crate::model::clock;
@@ -11,6 +11,7 @@ use crate::model::situation::Situation;
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let result = attempt(session.job, || match session.cluster().operation.kind {
+        _ if session.cluster().operation.cancelled_by.is_some() => Err(cancelled()),
         OperationKind::Create => create(session),
         OperationKind::Update if session.job.task == Task::Volumes => {
             volumes::run(session)?;
@@ -23,11 +24,18 @@ pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
         // It is only shown while the job runs.
         let _ = session.update(|it| it.volumes.progress = None);
     }
-    if let Err(failure) = &result
-        && failure.kind != FailureKind::Cancelled
+    let Err(failure) = &result else {
+        return result;
+    };
+    // A job that a request has stopped may not have read that request. Then the next job gives the update up.
+    if failure.kind != FailureKind::Cancelled || session.cluster().operation.cancelled_by.is_some()
     {
         let at = session.at();
-        session.update(|it| record_failure(it, failure, &at))?;
+        let cluster = session.update(|it| record_failure(it, failure, &at))?;
+        // No regular check runs during an update, and the attempts can take long.
+        if cluster.has_cancellable_update() && !session.job.is_cancelled() {
+            session.check()?;
+        }
     }
     result
 }
@@ -37,10 +45,11 @@ fn record_failure(cluster: &mut Cluster, failure: &Failure, at: &Situation<'_>) 
     let retry_in = match cluster.phase {
         // The cluster is half destroyed: there is no way back.
         Phase::Deleting => Some(schedule::backoff(cluster.operation.failures + 1, config)),
+        _ if cluster.operation.cancelled_by.is_some() => None,
         _ => schedule::retry_in(&cluster.operation, failure, config),
     };
     cluster.operation.fail(failure.clone(), retry_in, at.now);
-    cluster.progress = None;
+    cluster.operation.failed_step = cluster.progress.take();
     if retry_in.is_none() {
         cluster.roll_back();
         cluster.check_at = 0;

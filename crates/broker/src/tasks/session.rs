@@ -169,6 +169,7 @@ impl Context for Call<'_> {
         // Kubernetes cannot be downgraded, so every later attempt must use this release.
         let recorded = self.session.update(|it| {
             (it.is_installed, it.is_settled) = (true, false);
+            it.has_broker_login = it.wants_broker_login(release);
             it.release = release.clone();
             let installed: Vec<String> = driver::in_file(it, &self.session.shape)
                 .map(|it| it.name.clone())

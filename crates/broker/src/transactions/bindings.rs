@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::model::bounds::MAX_ITEMS;
 use crate::model::clock;
 use crate::model::parameters::Access;
 use crate::model::random;
@@ -120,10 +121,39 @@ pub(crate) async fn bind(
             encrypted: None,
             expires: None,
             created_by: created_by.map(str::to_owned),
+            downloaded_by: Vec::new(),
         };
         transaction.put(keys::binding(&binding.cluster, &binding.id), &binding, None);
         if transaction.commit().await?.is_some() {
             return Ok(binding);
+        }
+    }
+}
+
+/// Records that a user has a binding's kubeconfig.
+pub(crate) async fn record_download(
+    broker: &Broker,
+    binding: &Binding,
+    user: &str,
+) -> Result<(), Rejection> {
+    let key = keys::binding(&binding.cluster, &binding.id);
+    loop {
+        let mut transaction = broker.transaction();
+        let current = transaction.get::<Binding>(&key).await?;
+        let mut current = current.ok_or_else(|| Rejection::Gone(UNKNOWN.to_owned()))?;
+        if current
+            .created_by
+            .iter()
+            .chain(&current.downloaded_by)
+            .any(|it| it == user)
+        {
+            return Ok(());
+        }
+        current.downloaded_by.insert(0, user.to_owned());
+        current.downloaded_by.truncate(MAX_ITEMS);
+        transaction.put(key.clone(), &current, None);
+        if transaction.commit().await?.is_some() {
+            return Ok(());
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Provision, update and deprovision, each as one transaction.
+//! Provision, update, cancel and deprovision, each as one transaction. `user` is who asks, as the cluster's history names them.
 
 use crate::decisions::health;
 use crate::decisions::orders::{self, Change, Order};
 use crate::model::clock;
+use crate::model::parameters::{Parameters, invalid};
 use crate::model::random;
 use crate::model::record::{Cluster, Phase};
 use crate::model::rejection::{Rejection, UNKNOWN_INSTANCE};
@@ -24,6 +25,7 @@ pub(crate) async fn provision(
     broker: &Broker,
     order: &Order,
     ids: Ids,
+    user: &str,
 ) -> Result<Cluster, Rejection> {
     // A broker that has just started does not know yet which settings are proven.
     view::wait_until(|| broker.view.is_following())
@@ -86,7 +88,9 @@ pub(crate) async fn provision(
                 )
             }
         };
+        check_features(broker, &order.parameters, &cluster)?;
         cluster.settings = Some(broker.settings_for_new());
+        cluster.operation.requested_by = Some(user.to_owned());
         if commit(broker, transaction, before.as_ref(), &cluster).await? {
             return Ok(cluster);
         }
@@ -114,11 +118,29 @@ fn check_backup_quota(broker: &Broker, tenant: &str) -> Result<(), Rejection> {
         .with_clusters(|all| orders::check_backup_quota(tenant, all, config))
 }
 
+/// Refuses a parameter that the cluster's release cannot fulfil. An update applies its parameters before it upgrades.
+fn check_features(broker: &Broker, given: &Parameters, cluster: &Cluster) -> Result<(), Rejection> {
+    let has_gateway = |release| broker.features(release).unwrap_or_default().has_gateway;
+    if !given.settings.wants_builtin_gateway() || has_gateway(&cluster.release) {
+        return Ok(());
+    }
+    let advice = if has_gateway(broker.plans.latest()) {
+        "upgrade the cluster first"
+    } else {
+        "ask the operator for a release with Traefik, or name your own controller's Service"
+    };
+    Err(invalid(
+        "gateway",
+        format!("the cluster's release has no add-on for the Gateway API: {advice}"),
+    ))
+}
+
 /// `change` gets the cluster as it is in the transaction.
 pub(crate) async fn update(
     broker: &Broker,
     account: &str,
     id: &str,
+    user: &str,
     change: impl Fn(&Cluster) -> Change,
 ) -> Result<Cluster, Rejection> {
     loop {
@@ -126,10 +148,38 @@ pub(crate) async fn update(
         let before = live(&mut transaction, account, id).await?;
         let before = before.ok_or(Rejection::NoInstance)?;
         let mut cluster = before.clone();
-        orders::update(&mut cluster, &change(&before), &broker.plans, clock::now())?;
+        let change = change(&before);
+        check_features(broker, &change.parameters, &before)?;
+        orders::update(&mut cluster, &change, &broker.plans, clock::now())?;
+        record_user(&before, &mut cluster, user);
         if commit(broker, transaction, Some(&before), &cluster).await? {
             return Ok(cluster);
         }
+    }
+}
+
+pub(crate) async fn cancel(
+    broker: &Broker,
+    account: &str,
+    id: &str,
+    user: &str,
+) -> Result<Cluster, Rejection> {
+    loop {
+        let mut transaction = broker.transaction();
+        let before = live(&mut transaction, account, id).await?;
+        let before = before.ok_or(Rejection::NoInstance)?;
+        let mut cluster = before.clone();
+        orders::cancel(&mut cluster, user)?;
+        if commit(broker, transaction, Some(&before), &cluster).await? {
+            return Ok(cluster);
+        }
+    }
+}
+
+/// A request that only repeats the operation in progress leaves it to its first user.
+fn record_user(before: &Cluster, cluster: &mut Cluster, user: &str) {
+    if cluster.operation.id != before.operation.id {
+        cluster.operation.requested_by = Some(user.to_owned());
     }
 }
 
@@ -137,6 +187,7 @@ pub(crate) async fn deprovision(
     broker: &Broker,
     account: &str,
     id: &str,
+    user: &str,
 ) -> Result<Cluster, Rejection> {
     loop {
         let mut transaction = broker.transaction();
@@ -144,6 +195,7 @@ pub(crate) async fn deprovision(
         let before = before.ok_or_else(|| Rejection::Gone(UNKNOWN_INSTANCE.to_owned()))?;
         let mut cluster = before.clone();
         orders::delete(&mut cluster, clock::now());
+        record_user(&before, &mut cluster, user);
         if commit(broker, transaction, Some(&before), &cluster).await? {
             return Ok(cluster);
         }

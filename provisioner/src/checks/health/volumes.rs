@@ -137,6 +137,18 @@ impl Report {
         report
     }
 
+    /// How full each volume is whose worker has responded.
+    pub(crate) fn usage(&self) -> Vec<tenant_api::VolumeUsage> {
+        let usage = |it: &Item| {
+            Some(tenant_api::VolumeUsage {
+                claim: it.claim.clone(),
+                used_bytes: it.used_bytes?,
+                capacity_bytes: it.capacity_bytes,
+            })
+        };
+        self.items.iter().filter_map(usage).collect()
+    }
+
     fn add(&mut self, view: &View<'_>, volume: &Volume, inventory: Option<&Inventory>) {
         let (claim, node) = (volume.claim(), &volume.node);
         let age = |key| volume.time(key).map(|it| (view.known.now - it).max(0));

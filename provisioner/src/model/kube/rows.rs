@@ -153,6 +153,54 @@ impl Summary {
     }
 }
 
+/// How many pods of a Deployment, StatefulSet or DaemonSet are ready.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replicas {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    pub wanted: u64,
+    pub ready: u64,
+}
+
+#[rustfmt::skip]
+const REPLICAS: &[Column<Replicas>] = &[
+    ("$.kind", |row, it| row.kind = it.into()),
+    ("$.metadata.namespace", |row, it| row.namespace = it.into()),
+    ("$.metadata.name", |row, it| row.name = it.into()),
+    ("$.spec.replicas $.status.desiredNumberScheduled", |row, it| row.wanted = it.parse().unwrap_or(0)),
+    ("$.status.readyReplicas $.status.numberReady", |row, it| row.ready = it.parse().unwrap_or(0)),
+];
+
+pub(super) fn replicas() -> Format<Replicas> {
+    (paths(REPLICAS), |text| Some(parse(REPLICAS, text)))
+}
+
+/// An event of the type Warning.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Warning {
+    /// The namespace and the name of the object that it is about.
+    pub namespace: String,
+    pub name: String,
+    /// Grows with each change of any event.
+    pub order: u64,
+    pub reason: String,
+    pub message: String,
+}
+
+#[rustfmt::skip]
+const WARNING: &[Column<Warning>] = &[
+    ("$.involvedObject.namespace", |row, it| row.namespace = it.into()),
+    ("$.involvedObject.name", |row, it| row.name = it.into()),
+    ("$.metadata.resourceVersion", |row, it| row.order = it.parse().unwrap_or(0)),
+    ("$.reason", |row, it| row.reason = it.into()),
+    ("$.message", |row, it| row.message = it.into()),
+];
+
+pub(super) fn warnings() -> Format<Warning> {
+    (paths(WARNING), |text| Some(parse(WARNING, text)))
+}
+
 pub(super) fn ready_services() -> Format<String> {
     let columns = [
         "$.metadata.namespace $.metadata.labels['kubernetes.io/service-name']",

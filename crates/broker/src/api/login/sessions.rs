@@ -12,7 +12,7 @@ use super::oidc::{self, Identity, Provider};
 use super::recheck::{self, POLL};
 use super::shared_grant::{SessionKey, SharedGrant};
 use super::token::Token;
-use super::{GroupCheck, LoginError, Logins, User};
+use super::{GroupCheck, LoginError, Logins, User, UserKind};
 use crate::model::clock::{self, Millis};
 use crate::shared::Broker;
 use crate::storage::database::{DatabaseError, decode, keys};
@@ -24,10 +24,20 @@ pub(super) const MAX_SESSIONS: usize = 200;
 const CLOCK_TOLERANCE: Millis = 5_000;
 
 #[derive(Serialize, Deserialize)]
-struct Session {
+pub(super) struct Session {
     name: String,
-    expires: Millis,
+    pub(super) expires: Millis,
     proof: Proof,
+    /// Sessions from 0.2.0 have none.
+    pub(super) origin: Option<Origin>,
+}
+
+/// When and from where a user has logged in.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::api) struct Origin {
+    pub(in crate::api) time: Millis,
+    pub(in crate::api) address: std::net::IpAddr,
+    pub(in crate::api) user_agent: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -77,6 +87,7 @@ impl Logins {
         &self,
         broker: &Broker,
         name: &str,
+        origin: Origin,
     ) -> Result<(String, User), LoginError> {
         let (_, password) = self
             .accounts
@@ -88,6 +99,7 @@ impl Logins {
             name: name.to_owned(),
             expires: clock::after(clock::now(), LIFETIME),
             proof,
+            origin: Some(origin),
         };
         let (user, _) = self.start(broker, &token, &session).await?;
         Ok((token.text(), user))
@@ -99,6 +111,7 @@ impl Logins {
         broker: &Arc<Broker>,
         redirect: RedirectUrl,
         login: CodeLogin,
+        origin: Origin,
     ) -> Result<(String, User), LoginError> {
         let logins = Arc::clone(self);
         let broker = Arc::clone(broker);
@@ -107,7 +120,9 @@ impl Logins {
             let identity = provider
                 .log_in(redirect, login.code, login.code_verifier)
                 .await?;
-            logins.start_for_person(&broker, provider, identity).await
+            logins
+                .start_for_person(&broker, provider, identity, origin)
+                .await
         };
         self.renewals.permit_login().await.run(renewal).await
     }
@@ -117,6 +132,7 @@ impl Logins {
         broker: &Broker,
         provider: &Provider,
         identity: Identity,
+        origin: Origin,
     ) -> Result<(String, User), LoginError> {
         let token = Token::generate(&format!(
             "user {} {}",
@@ -140,6 +156,7 @@ impl Logins {
             name: identity.name.clone(),
             expires: clock::after(clock::now(), lifetime),
             proof: Proof::Oidc(person),
+            origin: Some(origin),
         };
         let (user, lease) = self.start(broker, &token, &session).await?;
         if is_shared && let Err(error) = share(broker, provider, &token.user, identity.grant).await
@@ -171,7 +188,7 @@ impl Logins {
         Ok((user, lease))
     }
 
-    /// The holder of a token.
+    /// The holder of a session's token.
     pub(in crate::api) async fn resume(
         self: &Arc<Self>,
         broker: &Arc<Broker>,
@@ -299,11 +316,18 @@ impl Logins {
                 self.accounts_of(&person.groups)
             }
         };
+        let (kind, groups) = match &session.proof {
+            Proof::Password(_) => (UserKind::Account, Vec::new()),
+            Proof::Oidc(person) => (UserKind::Person, person.groups.clone()),
+        };
         (!accounts.is_empty()).then(|| User {
             id: token.user.clone(),
             name: session.name.clone(),
-            is_person: matches!(session.proof, Proof::Oidc(_)),
+            kind,
             accounts,
+            groups,
+            started: session.origin.as_ref().map_or(0, |it| it.time),
+            clusters: None,
             expires: session.expires,
             key: token.key(),
         })
@@ -353,7 +377,7 @@ async fn new_lease(broker: &Broker) -> Result<LeaseId, DatabaseError> {
 }
 
 /// A session's record goes with its lease.
-async fn end(broker: &Broker, lease: Option<LeaseId>) -> Result<(), DatabaseError> {
+pub(super) async fn end(broker: &Broker, lease: Option<LeaseId>) -> Result<(), DatabaseError> {
     match lease {
         Some(lease) => Ok(broker.store.revoke(lease).await?),
         None => Ok(()),

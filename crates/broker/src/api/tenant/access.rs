@@ -12,24 +12,31 @@ use tenant_api::Role;
 use utoipa::IntoParams;
 
 use super::error::Error;
-use crate::api::login::User;
+use crate::api::login::{User, UserKind};
 use crate::api::request::check_id;
 use crate::model::record::{Cluster, Phase};
 use crate::model::rejection::Rejection;
 use crate::storage::database::Transaction;
+use crate::transactions::bindings::Address;
 
 /// A request by an administrator or a viewer of the account in its path.
 pub(super) struct Member {
     pub(super) user: Arc<User>,
     pub(super) account: Arc<Account>,
     pub(super) role: Role,
-    /// The cluster's name, and that of its domain or credential. Empty if the path has none.
+    /// The cluster's name, and that of its domain or credential, or of the account's API token. Empty if the path has none.
     pub(super) name: String,
     pub(super) item: String,
 }
 
 /// A request by one of its administrators.
 pub(super) struct Admin(pub(super) Member);
+
+/// A request by a user with a session. An API token must not extend its own life or rights, or see who else has access.
+pub(super) struct LoggedIn(pub(super) Arc<User>);
+
+/// A request by an administrator with a session.
+pub(super) struct LoggedInAdmin(pub(super) Member);
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -42,7 +49,7 @@ pub(super) struct ClusterPath {
     #[serde(default)]
     name: String,
     #[param(ignore)]
-    #[serde(default, alias = "domain", alias = "credential")]
+    #[serde(default, alias = "domain", alias = "credential", alias = "token")]
     item: String,
 }
 
@@ -52,10 +59,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Member {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
         let path = Path::<ClusterPath>::from_request_parts(parts, state).await;
         let Path(path) = path.map_err(|error| Rejection::Invalid(error.body_text()))?;
-        let user: &Arc<User> = parts
-            .extensions
-            .get()
-            .expect("these routes are behind `authenticated`");
+        let user = user_of(parts);
         let found = user.accounts.iter().find(|it| it.0.name == path.account);
         let (account, role) = found.ok_or_else(|| {
             Rejection::NotFound(format!(
@@ -69,13 +73,17 @@ impl<S: Send + Sync> FromRequestParts<S> for Member {
         {
             check_id(name)?;
         }
-        Ok(Self {
+        let member = Self {
             user: Arc::clone(user),
             account: Arc::clone(account),
             role: *role,
             name: path.name,
             item: path.item,
-        })
+        };
+        if !member.name.is_empty() {
+            member.check_scope(&member.name)?;
+        }
+        Ok(member)
     }
 }
 
@@ -85,8 +93,13 @@ impl<S: Send + Sync> FromRequestParts<S> for Admin {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
         let member = Member::from_request_parts(parts, state).await?;
         if member.role != Role::Admin {
+            let subject = if member.user.kind == UserKind::ApiToken {
+                "this API token is"
+            } else {
+                "you are"
+            };
             let description = format!(
-                "you are a viewer of the account {}: ask one of its administrators",
+                "{subject} a viewer of the account {}: ask one of its administrators",
                 member.account.name
             );
             return Err(Error::new(StatusCode::FORBIDDEN, description));
@@ -95,7 +108,58 @@ impl<S: Send + Sync> FromRequestParts<S> for Admin {
     }
 }
 
+impl<S: Send + Sync> FromRequestParts<S> for LoggedIn {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        let user = user_of(parts);
+        if user.kind == UserKind::ApiToken {
+            let description = "an API token cannot manage API tokens or sessions: log in as a person, or with the account's password";
+            return Err(Error::new(StatusCode::FORBIDDEN, description));
+        }
+        Ok(Self(Arc::clone(user)))
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for LoggedInAdmin {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
+        let Admin(member) = Admin::from_request_parts(parts, state).await?;
+        LoggedIn::from_request_parts(parts, state).await?;
+        Ok(Self(member))
+    }
+}
+
+fn user_of(parts: &Parts) -> &Arc<User> {
+    parts
+        .extensions
+        .get()
+        .expect("these routes are behind `authenticated`")
+}
+
 impl Member {
+    /// Refuses a cluster that an API token may not use, whether or not it exists.
+    pub(super) fn check_scope(&self, cluster: &str) -> Result<(), Error> {
+        if self.user.may_use(cluster) {
+            return Ok(());
+        }
+        let description = format!(
+            "this API token is limited to other clusters than {}: ask an administrator for another token",
+            quoted(cluster)
+        );
+        Err(Error::new(StatusCode::FORBIDDEN, description))
+    }
+
+    /// A binding of the cluster in the path.
+    pub(super) fn binding<'a>(&'a self, binding_id: &'a str) -> Address<'a> {
+        Address {
+            account: &self.account.name,
+            instance_id: &self.name,
+            binding_id,
+        }
+    }
+
     /// Whose quota a new cluster counts against.
     pub(super) fn tenant(&self) -> &str {
         self.account.tenant.as_ref().unwrap_or(&self.account.name)

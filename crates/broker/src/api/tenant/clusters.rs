@@ -32,7 +32,10 @@ type Reply = Result<Json<Cluster>, Error>;
 /// Lists the plans
 #[utoipa::path(get, path = "/v1/plans", tag = "clusters", responses((status = 200, body = Plans), Error))]
 pub(super) async fn list_plans(State(api): State<Arc<Api>>) -> Json<Plans> {
-    Json(reports::plans(&api.broker.plans))
+    Json(reports::plans(
+        &api.broker.plans,
+        api.broker.latest_features(),
+    ))
 }
 
 /// Lists an account's clusters
@@ -59,7 +62,9 @@ pub(super) async fn list_clusters(
         used.clusters += usize::from(hosts > 0);
         used.hosts += hosts;
     }
-    all.retain(|it| it.account == *account && it.usage().is_some());
+    all.retain(|it| {
+        it.account == *account && it.usage().is_some() && member.user.may_use(&it.instance_id)
+    });
     all.sort_unstable_by(|a, b| a.instance_id.cmp(&b.instance_id));
     let (at, quota) = (broker.view.situation(), broker.config.quota_of(tenant));
     Ok(Json(Clusters {
@@ -115,7 +120,7 @@ pub(super) async fn create_cluster(
             .unwrap_or_else(|| api.broker.plans.plans[0].id.clone()),
         parameters,
     };
-    match instances::provision(&api.broker, &order, Ids::Reusable).await {
+    match instances::provision(&api.broker, &order, Ids::Reusable, &member.user.label()).await {
         Err(Rejection::Conflict(_)) => {
             let reason = format!(
                 "the cluster {} exists, and was ordered with other settings: update it, or choose another name",
@@ -145,11 +150,30 @@ pub(super) async fn update_cluster(
     api.update(&member, |_| change.clone()).await
 }
 
+/// Cancels the update in progress
+///
+/// Poll the cluster until the operation has ended. Its parameters are then the earlier ones, and the broker returns the hosts to
+/// them. An upgrade that has begun is completed later, because Kubernetes cannot be downgraded.
+#[utoipa::path(post, path = "/v1/accounts/{account}/clusters/{name}/cancel", tag = "clusters", params(ClusterPath), security(("session" = ["admin"])),
+    responses((status = 200, body = Cluster), Error))]
+pub(super) async fn cancel_update(State(api): State<Arc<Api>>, Admin(member): Admin) -> Reply {
+    member.live_cluster(&mut api.broker.transaction()).await?;
+    let user = member.user.label();
+    api.reply(&instances::cancel(&api.broker, &member.account.name, &member.name, &user).await?)
+}
+
 /// Deletes a cluster
 #[utoipa::path(delete, path = "/v1/accounts/{account}/clusters/{name}", tag = "clusters", params(ClusterPath), security(("session" = ["admin"])),
     responses((status = 200, body = Cluster), Error))]
 pub(super) async fn delete_cluster(State(api): State<Arc<Api>>, Admin(member): Admin) -> Reply {
-    match instances::deprovision(&api.broker, &member.account.name, &member.name).await {
+    match instances::deprovision(
+        &api.broker,
+        &member.account.name,
+        &member.name,
+        &member.user.label(),
+    )
+    .await
+    {
         Err(Rejection::Gone(_)) => api.reply(&member.cluster(&mut api.broker.transaction()).await?),
         result => api.reply(&result?),
     }
@@ -163,7 +187,10 @@ pub(super) async fn undelete_cluster(
     Admin(member): Admin,
     Body(body): Body<Undelete>,
 ) -> Reply {
-    body.name.as_deref().map_or(Ok(()), check_name)?;
+    if let Some(name) = &body.name {
+        check_name(name)?;
+        member.check_scope(name)?;
+    }
     let (name, mut transaction) = (
         body.name.unwrap_or_else(|| member.name.clone()),
         api.broker.transaction(),
@@ -185,12 +212,12 @@ pub(super) async fn undelete_cluster(
         space: deleted.space.unwrap_or_else(|| member.account.name.clone()),
         plan_id: api.plan_id(body.plan)?.unwrap_or(deleted.shape.plan_id),
         parameters: Parameters {
-            restore: Some(member.name),
+            restore: Some(member.name.clone()),
             backup: body.backup,
             ..Parameters::default()
         },
     };
-    match instances::provision(&api.broker, &order, Ids::Reusable).await {
+    match instances::provision(&api.broker, &order, Ids::Reusable, &member.user.label()).await {
         Err(Rejection::Conflict(_)) => {
             let reason = format!("the cluster {} exists and is not deleted", quoted(&name));
             Err(Rejection::Conflict(reason).into())
@@ -293,7 +320,14 @@ impl Api {
     async fn update(&self, member: &Member, change: impl Fn(&record::Cluster) -> Change) -> Reply {
         member.live_cluster(&mut self.broker.transaction()).await?;
         self.reply(
-            &instances::update(&self.broker, &member.account.name, &member.name, change).await?,
+            &instances::update(
+                &self.broker,
+                &member.account.name,
+                &member.name,
+                &member.user.label(),
+                change,
+            )
+            .await?,
         )
     }
 

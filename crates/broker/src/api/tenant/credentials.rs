@@ -1,4 +1,4 @@
-//! Access to a cluster's Kubernetes API: users' short-lived tokens, and named credentials. Both are bindings.
+//! Named credentials for a cluster's Kubernetes API. They are bindings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use config::error::quoted;
 use config::net::kinds::check_label;
 use serde_json::json;
-use tenant_api::{CredentialRequest, Credentials, Kubeconfig, Role, Token};
+use tenant_api::{CredentialRequest, Credentials, Kubeconfig};
 
 use super::access::{Admin, ClusterPath, Member};
 use super::error::{Body, Error};
@@ -22,49 +22,10 @@ use crate::model::parameters::Access;
 use crate::model::record::{Binding, OperationKind, OperationState};
 use crate::model::rejection::Rejection;
 use crate::storage::database::keys;
-use crate::transactions::bindings::{self, Address, Wanted};
+use crate::transactions::bindings::{self, Wanted};
 
 /// Shorter than the request's own timeout.
 const WAIT: Duration = Duration::from_secs(20);
-
-/// Issues a short-lived token for kubectl
-///
-/// It lasts up to ten minutes, and has the role `cluster-admin` for an administrator and `view` for a viewer.
-#[utoipa::path(post, path = "/v1/accounts/{account}/clusters/{name}/token", tag = "credentials", params(ClusterPath),
-    responses((status = 200, body = Token), Error))]
-pub(super) async fn issue_token(
-    State(api): State<Arc<Api>>,
-    member: Member,
-) -> Result<Json<Token>, Error> {
-    let role = match member.role {
-        Role::Admin => "cluster-admin",
-        Role::Viewer => "view",
-    };
-    let (all, now) = (api.bindings(&member).await?, clock::now());
-    for spent in all.iter().filter(|it| user_tokens::is_spent(it, now)) {
-        match bindings::unbind(&api.broker, &address(&member, &spent.id)).await {
-            Ok(_) | Err(Rejection::Gone(_)) => {}
-            Err(rejection) => return Err(rejection.into()),
-        }
-    }
-    let id = user_tokens::id_for(&all, &member.user.id, role, now);
-    let binding = api.issue(&member, &id, user_tokens::access(role)).await?;
-    let credentials = decrypt(Arc::clone(&api.broker), &binding).await?;
-    let kubeconfig = config::document::parse(&credentials.kubeconfig)
-        .root
-        .map(|it| it.to_json());
-    let ca = kubeconfig.as_ref().and_then(|it| {
-        it.pointer("/clusters/0/cluster/certificate-authority-data")?
-            .as_str()
-    });
-    Ok(Json(Token {
-        server: credentials.server,
-        certificate_authority_data: ca.map(str::to_owned),
-        token: credentials.token,
-        expires: clock::rfc3339_seconds(credentials.expires),
-        expires_in: credentials.expires.saturating_sub(clock::now()) / 1000,
-    }))
-}
 
 /// Lists a cluster's credentials
 #[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/credentials", tag = "credentials", params(ClusterPath),
@@ -102,10 +63,12 @@ pub(super) async fn create_credential(
     if issued.is_err() && api.named(&member).await.is_ok_and(|it| has_failed(&it)) {
         api.revoke(&member).await?;
     }
-    api.kubeconfig(&issued?).await
+    api.kubeconfig(&member, &issued?).await
 }
 
 /// Downloads a credential
+///
+/// The user is added to its `downloaded_by`.
 #[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/credentials/{credential}", tag = "credentials", security(("session" = ["admin"])),
     params(ClusterPath, ("credential" = String, Path, description = "The credential's name", example = "ci")),
     responses((status = 200, body = Kubeconfig), Error))]
@@ -113,7 +76,7 @@ pub(super) async fn get_credential(
     State(api): State<Arc<Api>>,
     Admin(member): Admin,
 ) -> Result<Json<Kubeconfig>, Error> {
-    api.kubeconfig(&api.named(&member).await?).await
+    api.kubeconfig(&member, &api.named(&member).await?).await
 }
 
 /// Revokes a credential
@@ -130,7 +93,7 @@ pub(super) async fn revoke_credential(
 }
 
 impl Api {
-    async fn bindings(&self, member: &Member) -> Result<Vec<Binding>, Error> {
+    pub(super) async fn bindings(&self, member: &Member) -> Result<Vec<Binding>, Error> {
         let mut transaction = self.broker.transaction();
         let cluster = member.live_cluster(&mut transaction).await?;
         Ok(transaction.all(&keys::binding(&cluster.name, "")).await?)
@@ -150,10 +113,15 @@ impl Api {
     }
 
     /// Returns the binding once it has its credentials.
-    async fn issue(&self, member: &Member, id: &str, access: Access) -> Result<Binding, Error> {
-        let (address, wanted) = (address(member, id), Wanted::Access(access));
+    pub(super) async fn issue(
+        &self,
+        member: &Member,
+        id: &str,
+        access: Access,
+    ) -> Result<Binding, Error> {
+        let (address, wanted) = (member.binding(id), Wanted::Access(access));
         let binding =
-            bindings::bind(&self.broker, &address, &wanted, Some(&member.user.name)).await?;
+            bindings::bind(&self.broker, &address, &wanted, Some(&member.user.label())).await?;
         let current = bindings::wait(&self.broker, &binding, WAIT).await?;
         let current = current
             .filter(|it| it.operation.id == binding.operation.id)
@@ -165,14 +133,18 @@ impl Api {
     }
 
     async fn revoke(&self, member: &Member) -> Result<(), Error> {
-        let binding = bindings::unbind(&self.broker, &address(member, &member.item)).await?;
+        let binding = bindings::unbind(&self.broker, &member.binding(&member.item)).await?;
         match bindings::wait(&self.broker, &binding, WAIT).await? {
             Some(it) if it.credential == binding.credential => Err(unfinished(&it)),
             _ => Ok(()),
         }
     }
 
-    async fn kubeconfig(&self, binding: &Binding) -> Result<Json<Kubeconfig>, Error> {
+    async fn kubeconfig(
+        &self,
+        member: &Member,
+        binding: &Binding,
+    ) -> Result<Json<Kubeconfig>, Error> {
         let credential = reports::credential(binding, clock::now());
         let is_valid = binding.operation.kind == OperationKind::Bind
             && binding.expires.is_some_and(|it| it > clock::now());
@@ -188,18 +160,11 @@ impl Api {
             ))
             .into());
         }
+        bindings::record_download(&self.broker, binding, &member.user.label()).await?;
         Ok(Json(Kubeconfig {
             credential,
             kubeconfig: decrypt(Arc::clone(&self.broker), binding).await?.kubeconfig,
         }))
-    }
-}
-
-fn address<'a>(member: &'a Member, binding_id: &'a str) -> Address<'a> {
-    Address {
-        account: &member.account.name,
-        instance_id: &member.name,
-        binding_id,
     }
 }
 

@@ -33,9 +33,8 @@ impl Error {
         }
     }
 
-    pub(super) fn too_many_logins(seconds: u64) -> Self {
-        let description =
-            format!("too many failed logins from your address: try again in {seconds} s");
+    pub(super) fn too_many(what: &str, seconds: u64) -> Self {
+        let description = format!("too many {what}: try again in {seconds} s");
         Self {
             retry_after: Some(seconds),
             ..Self::new(StatusCode::TOO_MANY_REQUESTS, description)
@@ -74,9 +73,9 @@ impl From<DatabaseError> for Error {
 impl From<LoginError> for Error {
     fn from(error: LoginError) -> Self {
         let status = match error {
-            LoginError::NoSession | LoginError::Provider(oidc::Error::Rejected(_)) => {
-                StatusCode::UNAUTHORIZED
-            }
+            LoginError::NoSession
+            | LoginError::NoApiToken
+            | LoginError::Provider(oidc::Error::Rejected(_)) => StatusCode::UNAUTHORIZED,
             LoginError::NoAccount { .. } => StatusCode::FORBIDDEN,
             LoginError::Provider(oidc::Error::Unavailable) | LoginError::Store(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
@@ -108,8 +107,14 @@ impl utoipa::IntoResponses for Error {
         };
         [
             (400, "The request is invalid"),
-            (401, "The login failed, or the session has ended"),
-            (403, "The user's role does not allow this"),
+            (
+                401,
+                "The login failed, the session has ended, or the API token is invalid",
+            ),
+            (
+                403,
+                "The user's role, or the API token's limit, does not allow this",
+            ),
             (
                 404,
                 "The object does not exist, or is in an account of other users",
@@ -123,7 +128,10 @@ impl utoipa::IntoResponses for Error {
                 422,
                 "The request cannot be fulfilled, for example because of a quota",
             ),
-            (429, "Too many failed logins"),
+            (
+                429,
+                "Too many failed logins, or too many readers of the access log",
+            ),
             (503, "Repeat the request later"),
         ]
         .map(response)

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use config::broker::PlansFile;
 use config::net::HostName;
+use config::plans::Size;
 use serde_json::{Value, json};
 use tenant_api::{self as wire, State};
 
 use crate::api::catalog;
 use crate::api::response::describe_in;
 use crate::decisions::gate;
-use crate::driver::RestorePoint;
+use crate::driver::{ReleaseFeatures, RestorePoint};
 use crate::fleet::{self, Condition, notices};
 use crate::model::clock::{Millis, rfc3339_seconds};
 use crate::model::record::{
@@ -18,9 +19,10 @@ use crate::model::record::{
 };
 use crate::model::situation::Situation;
 
-pub(super) fn plans(plans: &PlansFile) -> wire::Plans {
+pub(super) fn plans(plans: &PlansFile, features: ReleaseFeatures) -> wire::Plans {
     let plan = |plan: &config::broker::ServicePlan| {
-        let mut schemas = catalog::plan(plan, plans)["schemas"]["service_instance"].take();
+        let mut schemas =
+            catalog::plan(plan, plans, features)["schemas"]["service_instance"].take();
         // An undelete has a route of its own.
         if let Value::Object(properties) = &mut schemas["create"]["parameters"]["properties"] {
             properties.retain(|name, _| name != "restore" && name != "backup");
@@ -35,6 +37,11 @@ pub(super) fn plans(plans: &PlansFile) -> wire::Plans {
     wire::Plans {
         kubernetes: plans.latest().kubernetes.to_string(),
         plans: plans.plans.iter().map(plan).collect(),
+        sizes: Vec::from(Size::ALL.map(|it| wire::HostSize {
+            name: it.to_string(),
+            cpus: it.cpus(),
+            memory_bytes: it.memory_bytes(),
+        })),
     }
 }
 
@@ -44,6 +51,12 @@ pub(super) fn summary(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
     if state == State::Unhealthy && !cluster.is_healthy() {
         notices.push("the last health check found a problem on the platform's side: the broker repairs what it can; if this lasts, contact the operator".to_owned());
     }
+    // The operator's reports have a line of their own for this.
+    let health = cluster
+        .health
+        .as_ref()
+        .filter(|_| cluster.phase == Phase::Running);
+    notices.extend(health.and_then(|it| it.components.get("kubernetes")?.advisory.clone()));
     let is_behind = cluster.phase == Phase::Running && cluster.release.version < latest.version;
     let is_restorable = state == State::Deleted && !cluster.backups.is_empty();
     wire::Summary {
@@ -66,12 +79,29 @@ pub(super) fn summary(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
     }
 }
 
-pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) -> wire::Cluster {
+/// How the host names of a cluster's API and applications end.
+fn host_suffix(cluster: &Cluster) -> String {
     let zone = cluster
         .initial_settings
         .get("dns")
         .and_then(|it| it["zone"].as_str());
-    let suffix = format!("{}.{}", cluster.name, zone.unwrap_or_default());
+    format!("{}.{}", cluster.name, zone.unwrap_or_default())
+}
+
+pub(super) fn api_host(cluster: &Cluster) -> String {
+    format!("api-{}", host_suffix(cluster))
+}
+
+/// The name under which health checks reach the cluster's ingress.
+pub(super) fn probe_host(cluster: &Cluster) -> String {
+    format!("0-apps-{}", host_suffix(cluster))
+}
+
+pub(super) fn api_url(cluster: &Cluster) -> String {
+    format!("https://{}", api_host(cluster))
+}
+
+pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) -> wire::Cluster {
     let health = cluster
         .health
         .as_ref()
@@ -93,11 +123,12 @@ pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
         name: slot.name.clone(),
         role: slot.role.as_str().to_owned(),
         state: node_state(cluster, slot, at).to_owned(),
+        usage: health.and_then(|it| Some(it.usage.get(&slot.name)?.resources)),
     };
     wire::Cluster {
         summary: summary(cluster, plans, at),
-        api: format!("https://api-{suffix}"),
-        apps: format!("*-apps-{suffix}"),
+        api: api_url(cluster),
+        apps: format!("*-apps-{}", host_suffix(cluster)),
         parameters: json!(cluster.shape.parameters)
             .as_object()
             .cloned()
@@ -121,6 +152,7 @@ pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
             .map(|it| operation(cluster, it))
             .collect(),
         undelete_seconds: at.config.backups.undelete_within.as_secs(),
+        applications: health.and_then(|it| it.applications.clone()),
     }
 }
 
@@ -183,6 +215,7 @@ pub(super) fn credential(binding: &Binding, now: Millis) -> wire::Credential {
         namespace: binding.access.namespace.clone(),
         state: state.to_owned(),
         created_by: binding.created_by.clone(),
+        downloaded_by: binding.downloaded_by.clone(),
         expires: binding.expires.map(rfc3339_seconds),
     }
 }
@@ -223,6 +256,13 @@ fn node_state(cluster: &Cluster, slot: &Slot, at: &Situation<'_>) -> &'static st
 }
 
 fn operation(cluster: &Cluster, operation: &Operation) -> wire::Operation {
+    let plain_request = match operation.kind {
+        OperationKind::Create => "Create the cluster",
+        OperationKind::Delete => "Delete the cluster",
+        _ => "Update the cluster",
+    };
+    let is_cancelled = operation.cancelled_by.is_some();
+    let failure = operation.failure.as_ref().filter(|_| !is_cancelled);
     wire::Operation {
         id: operation.id.clone(),
         state: match operation.state {
@@ -233,5 +273,22 @@ fn operation(cluster: &Cluster, operation: &Operation) -> wire::Operation {
         .into(),
         description: describe_in(cluster, operation),
         started: rfc3339_seconds(operation.started),
+        request: Some(
+            operation
+                .request
+                .as_deref()
+                .unwrap_or(plain_request)
+                .to_owned(),
+        ),
+        requested_by: operation.requested_by.clone(),
+        failure: failure.map(|it| wire::OperationFailure {
+            cause: it.for_tenant(),
+            step: operation.failed_step.clone(),
+            attempts: operation.failures,
+            tenant_can_fix: it.is_tenants(),
+        }),
+        cancellable: operation.id == cluster.operation.id
+            && cluster.has_cancellable_update()
+            && !is_cancelled,
     }
 }

@@ -1,26 +1,30 @@
-//! `/v1/login` and `/v1/session`.
+//! `/v1/login`, `/v1/session` and `/v1/sessions`.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-use axum::extract::State;
-use axum::http::header::HOST;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::header::{HOST, USER_AGENT};
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
 use listener::Source;
 use oauth2::RedirectUrl;
 use tenant_api::{
     Authorization, AuthorizationRequest, CodeLogin, LoginMethods, NewSession, PasswordLogin,
-    Session,
+    Session, Sessions,
 };
 
 use super::Api;
+use super::access::LoggedIn;
 use super::error::{Body, Error};
 use crate::api::audit_log::{Entry, Peer, forwarded_for};
 use crate::api::console::CALLBACK;
 use crate::api::login::oidc::Provider;
-use crate::api::login::{LoginError, User};
+use crate::api::login::{LoginError, Origin, User};
+use crate::model::bounds::cut;
+use crate::model::clock;
 use crate::model::rejection::Rejection;
 
 const MAX_STATE_BYTES: usize = 128;
@@ -45,18 +49,25 @@ pub(super) async fn log_in_with_password(
     headers: HeaderMap,
     Body(login): Body<PasswordLogin>,
 ) -> Result<Json<NewSession>, Error> {
-    let is_router = api
-        .routers
-        .iter()
-        .any(|it| it.contains(peer.ip().to_canonical()));
-    let client = forwarded_for(&headers).filter(|_| is_router);
-    let source = Source::of(client.map_or(peer, |it| SocketAddr::new(it, 0)));
+    let origin = origin(&api, peer, &headers);
+    let source = Source::of(SocketAddr::new(origin.address, 0));
     verify(&api, &login, source, &entry)?;
     let started = api
         .logins
-        .start_for_account(&api.broker, &login.account)
+        .start_for_account(&api.broker, &login.account, origin)
         .await?;
     Ok(new_session(started, &entry))
+}
+
+fn origin(api: &Api, peer: SocketAddr, headers: &HeaderMap) -> Origin {
+    let peer = peer.ip().to_canonical();
+    let is_router = api.routers.iter().any(|it| it.contains(peer));
+    let user_agent = headers.get(USER_AGENT).and_then(|it| it.to_str().ok());
+    Origin {
+        time: clock::now(),
+        address: forwarded_for(headers).filter(|_| is_router).unwrap_or(peer),
+        user_agent: user_agent.map(cut),
+    }
 }
 
 fn verify(api: &Api, login: &PasswordLogin, source: Source, entry: &Entry) -> Result<(), Error> {
@@ -65,7 +76,10 @@ fn verify(api: &Api, login: &PasswordLogin, source: Source, entry: &Entry) -> Re
         Instant::now(),
     );
     if let Some(wait) = attempts.wait(source, &login.account, now) {
-        return Err(Error::too_many_logins(wait.as_secs() + 1));
+        return Err(Error::too_many(
+            "failed logins from your address",
+            wait.as_secs() + 1,
+        ));
     }
     let verified = api.logins.accounts.verify(&login.account, &login.password);
     verified.map(drop).map_err(|account| {
@@ -115,6 +129,7 @@ pub(super) async fn start_oidc_login(
 pub(super) async fn log_in_with_code(
     State(api): State<Arc<Api>>,
     Extension(entry): Extension<Entry>,
+    Extension(Peer(peer)): Extension<Peer>,
     headers: HeaderMap,
     Body(login): Body<CodeLogin>,
 ) -> Result<Json<NewSession>, Error> {
@@ -122,14 +137,14 @@ pub(super) async fn log_in_with_code(
     let redirect = redirect(&headers)?;
     let started = api
         .logins
-        .start_with_code(&api.broker, redirect, login)
+        .start_with_code(&api.broker, redirect, login, origin(&api, peer, &headers))
         .await;
     match &started {
         Err(LoginError::Provider(_)) => entry.rejected(None, &api.failures),
         Err(LoginError::NoAccount { name, .. }) => {
             entry.served(&format!("user {name}"), StatusCode::FORBIDDEN);
         }
-        Ok(_) | Err(LoginError::NoSession | LoginError::Store(_)) => {}
+        Ok(_) | Err(LoginError::NoSession | LoginError::NoApiToken | LoginError::Store(_)) => {}
     }
     Ok(new_session(started?, &entry))
 }
@@ -141,12 +156,42 @@ pub(super) async fn get_session(Extension(user): Extension<Arc<User>>) -> Json<S
 }
 
 /// Logs out
-#[utoipa::path(delete, path = "/v1/session", tag = "login", responses((status = 204, description = "The session has ended"), Error))]
+#[utoipa::path(delete, path = "/v1/session", tag = "login", security(("session" = ["login"])), responses((status = 204, description = "The session has ended"), Error))]
 pub(super) async fn log_out(
     State(api): State<Arc<Api>>,
-    Extension(user): Extension<Arc<User>>,
+    LoggedIn(user): LoggedIn,
 ) -> Result<StatusCode, Error> {
     user.log_out(&api.broker).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Lists the user's sessions
+#[utoipa::path(get, path = "/v1/sessions", tag = "login", security(("session" = ["login"])), responses((status = 200, body = Sessions), Error))]
+pub(super) async fn list_sessions(
+    State(api): State<Arc<Api>>,
+    LoggedIn(user): LoggedIn,
+) -> Result<Json<Sessions>, Error> {
+    Ok(Json(Sessions {
+        sessions: user.sessions(&api.broker).await?,
+    }))
+}
+
+/// Ends one of the user's sessions
+#[utoipa::path(delete, path = "/v1/sessions/{id}", tag = "login", security(("session" = ["login"])),
+    params(("id" = String, Path, description = "The session's ID", example = "3f9a1c07be52")),
+    responses((status = 204, description = "The session has ended"), Error))]
+pub(super) async fn end_session(
+    State(api): State<Arc<Api>>,
+    LoggedIn(user): LoggedIn,
+    id: Result<Path<String>, PathRejection>,
+) -> Result<StatusCode, Error> {
+    let Path(id) = id.map_err(|error| Rejection::Invalid(error.body_text()))?;
+    if !user.end_session(&api.broker, &id).await? {
+        return Err(Rejection::NotFound(
+            "you have no session with this ID: list your sessions again".to_owned(),
+        )
+        .into());
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

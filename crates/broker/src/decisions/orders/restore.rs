@@ -3,7 +3,7 @@
 use config::broker::PlansFile;
 
 use super::{Order, plan, reshape};
-use crate::model::clock::rfc3339;
+use crate::model::clock::{rfc3339, rfc3339_seconds};
 use crate::model::parameters::invalid;
 use crate::model::record::{Backup, Cluster, OperationKind, Phase};
 use crate::model::rejection::Rejection;
@@ -96,9 +96,15 @@ pub(crate) fn undelete(
         cluster.reconfiguration,
         cluster.maintenance,
     ) = (None, None, None);
+    cluster.has_broker_login = true;
     cluster.attempts.clear();
     cluster.substitutions.clear();
+    let request = format!(
+        "Restore the cluster from its backup of {}",
+        rfc3339_seconds(backup.taken)
+    );
     cluster.begin(OperationKind::Create, at.now);
+    cluster.operation.request = Some(request);
     Ok(())
 }
 

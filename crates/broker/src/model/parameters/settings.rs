@@ -10,19 +10,37 @@ use serde_json::{Map, Value, json};
 use super::invalid;
 use crate::model::rejection::Rejection;
 
-/// Each parameter, and its field.
-pub(super) const FIELDS: [(&str, &str); 6] = [
-    ("domains", "domains"),
-    ("gateway", "gateway"),
-    ("oidc", "oidc"),
-    ("pod_security", "pod_security"),
-    ("api_allow", "edge.api.allow"),
-    ("apps_allow", "edge.apps.allow"),
+/// Each parameter, its field, and what becomes of the operator's value of that field.
+pub(super) const FIELDS: [(&str, &str, Merge); 8] = [
+    ("domains", "domains", Merge::Replace),
+    ("gateway", "gateway", Merge::Replace),
+    ("oidc", "oidc", Merge::Replace),
+    ("pod_security", "pod_security", Merge::Replace),
+    ("api_allow", "edge.api.allow", Merge::Intersection),
+    ("apps_allow", "edge.apps.allow", Merge::Intersection),
+    ("apps_deny", "edge.apps.deny", Merge::Union),
+    (
+        "apps_rate_limit",
+        "edge.apps.client_requests_per_second",
+        Merge::Lowest,
+    ),
 ];
 /// An allow list must not be empty, and no client has this address.
 const NOBODY: &str = "0.0.0.0/32";
 
-/// Their values, by name. An empty list or object restores the plan's setting.
+/// How a tenant's value is combined with the operator's. A tenant can tighten a restriction, but not loosen it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Merge {
+    Replace,
+    /// For an allow list.
+    Intersection,
+    /// For a deny list.
+    Union,
+    /// For a limit.
+    Lowest,
+}
+
+/// Their values, by name. An empty list or object, or a limit of 0, restores the plan's setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantSettings(pub(crate) Map<String, Value>);
 
@@ -31,7 +49,7 @@ impl TenantSettings {
         Self(
             FIELDS
                 .iter()
-                .filter_map(|(name, _)| Some(((*name).to_owned(), given.get(*name)?.clone())))
+                .filter_map(|(name, ..)| Some(((*name).to_owned(), given.get(*name)?.clone())))
                 .collect(),
         )
     }
@@ -47,15 +65,15 @@ impl TenantSettings {
         )
     }
 
-    /// Adds them to the operator's settings. A tenant can narrow an allow list, but not widen it.
+    pub(crate) fn wants_builtin_gateway(&self) -> bool {
+        self.0.get("gateway").is_some_and(|it| *it == true)
+    }
+
+    /// Adds them to the operator's settings.
     pub(crate) fn apply(&self, file: &mut Value) {
-        for (_, path, value) in self.entries() {
+        for (_, path, merge, value) in self.entries() {
             let field = field(file, path);
-            *field = match common_ranges(field, value) {
-                Some(ranges) if ranges.is_empty() => json!([NOBODY]),
-                Some(ranges) => json!(ranges),
-                None => value.clone(),
-            };
+            *field = merge.combine(field, value).unwrap_or_else(|| value.clone());
         }
     }
 
@@ -65,7 +83,7 @@ impl TenantSettings {
         of_plan: &Template,
         kubernetes: Version,
     ) -> Result<(), Rejection> {
-        for (name, path, value) in self.entries() {
+        for (name, path, _, value) in self.entries() {
             let mut file = merged(shared, of_plan);
             *field(&mut file, path) = value.clone();
             let spec =
@@ -83,26 +101,71 @@ impl TenantSettings {
         self.excess(shared, of_plan).map_or(Ok(()), Err)
     }
 
-    /// The first allow list with addresses that the operator's does not admit.
+    /// The first parameter that the operator's settings keep from applying in full.
     pub(crate) fn excess(&self, shared: &Template, of_plan: &Template) -> Option<Rejection> {
-        self.entries().find_map(|(name, path, value)| {
-            let own = common_ranges(value, value)?;
+        self.entries().find_map(|(name, path, merge, value)| {
             let operators = field(&mut merged(shared, of_plan), path).take();
-            (common_ranges(&operators, value)? != own).then(|| {
-                invalid(
-                    name,
-                    format!("must be within the operator's allow list, {operators}"),
-                )
-            })
+            Some(invalid(name, merge.excess(&operators, value)?))
         })
     }
 
-    fn entries(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
+    fn entries(&self) -> impl Iterator<Item = (&str, &str, Merge, &Value)> {
         let given = FIELDS
             .into_iter()
-            .filter_map(|(name, path)| Some((name, path, self.0.get(name)?)));
-        given.filter(|it| ![json!([]), json!({})].contains(it.2))
+            .filter_map(|(name, path, merge)| Some((name, path, merge, self.0.get(name)?)));
+        given.filter(|(.., merge, value)| match merge {
+            Merge::Lowest => **value != 0,
+            _ => ![json!([]), json!({})].contains(value),
+        })
     }
+}
+
+impl Merge {
+    /// `None` if the tenant's value applies as it is.
+    fn combine(self, operators: &Value, tenants: &Value) -> Option<Value> {
+        match self {
+            Self::Replace => None,
+            Self::Intersection => match common_ranges(operators, tenants)? {
+                ranges if ranges.is_empty() => Some(json!([NOBODY])),
+                ranges => Some(json!(ranges)),
+            },
+            Self::Union => {
+                let mut ranges = joined_ranges(operators, tenants)?;
+                ranges.truncate(AddressList::MAX_RANGES);
+                Some(json!(ranges))
+            }
+            Self::Lowest => Some(json!(operators.as_u64()?.min(tenants.as_u64()?))),
+        }
+    }
+
+    fn excess(self, operators: &Value, tenants: &Value) -> Option<String> {
+        match self {
+            Self::Replace => None,
+            Self::Intersection => (common_ranges(operators, tenants)?
+                != common_ranges(tenants, tenants)?)
+            .then(|| format!("must be within the operator's allow list, {operators}")),
+            Self::Union => (joined_ranges(operators, tenants)?.len() > AddressList::MAX_RANGES)
+                .then(|| {
+                    format!(
+                        "exceeds {} ranges together with the operator's deny list: remove some",
+                        AddressList::MAX_RANGES
+                    )
+                }),
+            Self::Lowest => (tenants.as_u64()? > operators.as_u64()?)
+                .then(|| format!("must not exceed the operator's limit, {operators}")),
+        }
+    }
+}
+
+/// The operator's ranges and then the tenant's others, if both are lists of address ranges.
+fn joined_ranges(operators: &Value, tenants: &Value) -> Option<Vec<IpRange>> {
+    let mut ranges = Vec::<IpRange>::deserialize(operators).ok()?;
+    for range in Vec::<IpRange>::deserialize(tenants).ok()? {
+        if !ranges.contains(&range) {
+            ranges.push(range);
+        }
+    }
+    Some(ranges)
 }
 
 fn merged(shared: &Template, of_plan: &Template) -> Value {
@@ -135,7 +198,7 @@ mod tests {
             "dns": {"zone": "k8s.example.org"},
             "routers": [{"name": "edge", "addresses": ["192.0.2.2"]}],
             "registry": {"addresses": ["https://example.org"], "credentials": {"token": "token"}},
-            "edge": {"api": {"allow": ["10.0.0.0/8"]}},
+            "edge": {"api": {"allow": ["10.0.0.0/8"]}, "apps": {"deny": ["192.0.2.0/24"], "client_requests_per_second": 100}},
         })
     }
 
@@ -192,9 +255,47 @@ mod tests {
                 json!({"api_allow": ["0.0.0.0/0"]}),
                 "parameters.api_allow: must be within",
             ),
+            (json!({"apps_deny": ["bots"]}), "parameters.apps_deny[0]: "),
+            (
+                json!({"apps_deny": Vec::from_iter((0..=255).map(|it| format!("10.{it}.0.1")))}),
+                "parameters.apps_deny: exceeds 256 ranges",
+            ),
+            (
+                json!({"apps_rate_limit": "fast"}),
+                "parameters.apps_rate_limit: ",
+            ),
+            (
+                json!({"apps_rate_limit": 101}),
+                "parameters.apps_rate_limit: must not exceed",
+            ),
         ] {
             let error = check(&given).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_tenant_cannot_lift_the_operators_deny_list_or_rate_limit() {
+        for (deny, rate, expected) in [
+            (
+                json!([]),
+                0,
+                json!({"deny": ["192.0.2.0/24"], "client_requests_per_second": 100}),
+            ),
+            (
+                json!(["10.0.0.0/8"]),
+                5,
+                json!({"deny": ["192.0.2.0/24", "10.0.0.0/8"], "client_requests_per_second": 5}),
+            ),
+            (
+                json!(["192.0.2.0/24"]),
+                500,
+                json!({"deny": ["192.0.2.0/24"], "client_requests_per_second": 100}),
+            ),
+        ] {
+            let mut file = operators();
+            settings(&json!({"apps_deny": deny, "apps_rate_limit": rate})).apply(&mut file);
+            assert_eq!(file["edge"]["apps"], expected);
         }
     }
 

@@ -28,6 +28,9 @@ pub struct Binding {
     /// The user who asked for it through the tenant API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The other users who have downloaded it through the tenant API, the most recent first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub downloaded_by: Vec<String>,
 }
 
 impl Binding {

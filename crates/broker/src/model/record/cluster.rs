@@ -16,7 +16,7 @@ use crate::model::failure::Failure;
 use crate::model::parameters::Parameters;
 
 /// Earlier operations that a record keeps.
-const HISTORY: usize = 5;
+const HISTORY: usize = 10;
 
 /// A cluster, from its order until its backups are purged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +109,12 @@ pub struct Cluster {
     pub sweep_at: Option<Millis>,
     /// When the record and the backups of a deleted cluster are removed.
     pub purge_at: Option<Millis>,
+    /// Whether its API servers get the broker's keys, if its release supports that; see [`Self::wants_broker_login`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_broker_login: bool,
+    /// The keys that its API servers trust. Without them, users' tokens are bindings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_keys: Option<super::TokenKeys>,
 }
 
 /// Where a cluster is in its life.
@@ -188,6 +194,15 @@ pub struct Health {
     /// The components that it uses, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub components: BTreeMap<String, super::Component>,
+    /// What the tenant runs in it, unless that could not be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applications: Option<super::Applications>,
+    /// The load of each node that responded.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub usage: BTreeMap<String, super::NodeUsage>,
+    /// The cluster's own CA in PEM, if the routers pass TLS through to its API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_ca: Option<String>,
 }
 
 /// Volumes that were given up with their host.
@@ -293,18 +308,34 @@ impl Chore {
 impl Cluster {
     /// Whether the tenant, the plan or the shared settings restrict its pods.
     pub(crate) fn has_pod_security(&self) -> bool {
+        let level = self.setting("pod_security").and_then(|it| it.as_str());
+        level.is_some_and(|it| it != "privileged")
+    }
+
+    /// Whether its API servers should verify the broker's tokens at this release. Switching that on restarts them, which ends
+    /// every watch and `kubectl exec`. So a running cluster gets it only with a new Kubernetes, which restarts them anyway.
+    pub(crate) fn wants_broker_login(&self, release: &Release) -> bool {
+        self.has_broker_login || release.kubernetes != self.release.kubernetes
+    }
+
+    /// Whether clients of its API get its own certificate, and not the routers'.
+    pub(crate) fn has_api_passthrough(&self) -> bool {
+        self.setting("edge")
+            .is_some_and(|it| it["api"]["passthrough"] == true)
+    }
+
+    /// A field of its cluster file, as the tenant, the plan or the shared settings have it.
+    fn setting(&self, field: &str) -> Option<&serde_json::Value> {
         let shared = self
             .settings
             .as_ref()
             .map_or(&self.initial_settings, |it| &it.shared);
-        let level = [
+        let sources = [
             &self.shape.parameters.settings.0,
             &self.shape.settings,
             shared,
-        ]
-        .into_iter()
-        .find_map(|it| it.get("pod_security")?.as_str());
-        level.is_some_and(|it| it != "privileged")
+        ];
+        sources.into_iter().find_map(|it| it.get(field))
     }
 
     /// The hosts of a role that stay, oldest first. Those beyond the shape's count are extras.
@@ -426,15 +457,31 @@ impl Cluster {
 
     /// Starts an operation. One that is still in progress has thereby failed.
     pub(crate) fn begin(&mut self, kind: OperationKind, now: Millis) {
-        let mut last = std::mem::replace(&mut self.operation, Operation::new(kind, now));
+        self.replace_operation(Operation::new(kind, now));
+        self.progress = None;
+        self.leave_rollout_queues();
+    }
+
+    /// Records an update that is complete at once, because no host has to change.
+    pub(crate) fn record_completed_update(&mut self, now: Millis) {
+        self.replace_operation(Operation::new(OperationKind::Update, now));
+        self.operation.succeed();
+    }
+
+    fn replace_operation(&mut self, operation: Operation) {
+        let mut last = std::mem::replace(&mut self.operation, operation);
         if last.is_in_progress() {
             last.state = OperationState::Failed;
             last.failure = None;
         }
         self.history.insert(0, last);
         self.history.truncate(HISTORY);
-        (self.progress, self.volumes.request) = (None, None);
-        self.leave_rollout_queues();
+        self.volumes.request = None;
+    }
+
+    /// Whether the operation in progress can be cancelled. A restore of volumes cannot, because it would be left half done.
+    pub(crate) fn has_cancellable_update(&self) -> bool {
+        self.operation.is_doing(OperationKind::Update) && self.volume_request().is_none()
     }
 
     /// Gives its turn to another cluster, so that no rollout waits for this one.

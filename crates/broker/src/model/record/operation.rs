@@ -23,6 +23,18 @@ pub struct Operation {
     pub failure: Option<Failure>,
     /// The earliest start of the next attempt.
     pub not_before: Millis,
+    /// What was asked for, in words for the tenant, where the kind does not say it all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+    /// Who asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_by: Option<String>,
+    /// What the last attempt was doing when it failed, in words for the tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_step: Option<String>,
+    /// Who has cancelled it. It stays in progress until its job has stopped, so that no later operation overlaps that job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancelled_by: Option<String>,
 }
 
 /// The kinds of [`Operation`].
@@ -71,6 +83,10 @@ impl Operation {
             failures: 0,
             failure: None,
             not_before: now,
+            request: None,
+            requested_by: None,
+            failed_step: None,
+            cancelled_by: None,
         }
     }
 
@@ -89,6 +105,7 @@ impl Operation {
     pub(crate) fn succeed(&mut self) {
         self.state = OperationState::Succeeded;
         self.failure = None;
+        self.failed_step = None;
     }
 
     /// Records a failed attempt. Without `retry_in`, it was the last.

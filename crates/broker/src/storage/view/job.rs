@@ -55,6 +55,7 @@ impl Job {
             || (self.task == Task::Chore(Chore::Check) && cluster.volume_request().is_none());
         let has_left = |node: &String| cluster.working_nodes().all(|it| it.name != *node);
         (yields && cluster.operation.id != self.operation)
+            || (self.task == Task::Order && cluster.operation.cancelled_by.is_some())
             || self.nodes.iter().any(has_left)
             || matches!(self.task, Task::Chore(chore) if at.holds(chore, cluster))
     }

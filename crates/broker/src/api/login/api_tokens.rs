@@ -1,0 +1,185 @@
+//! API tokens. The store has only the digest of a token's secret, and every request reads it, so a revocation applies at once on
+//! all brokers.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use config::error::quoted;
+use config::net::kinds::check_label;
+use config::net::parse_duration;
+use tenant_api::{API_TOKEN_PREFIX, ApiTokenRequest, Role};
+
+use super::{LoginError, Logins, User, UserKind};
+use crate::api::request::check_id;
+use crate::model::clock::{self, Millis};
+use crate::model::random;
+use crate::model::record::ApiToken;
+use crate::model::rejection::Rejection;
+use crate::shared::Broker;
+use crate::storage::database::keys;
+
+/// Of one account, including expired ones.
+const MAX_TOKENS: usize = 100;
+const MAX_CLUSTERS: usize = 50;
+const LIFETIMES: RangeInclusive<Duration> =
+    Duration::from_mins(10)..=Duration::from_hours(365 * 24);
+const DEFAULT_LIFETIME: Duration = Duration::from_hours(90 * 24);
+/// 200 bits.
+const SECRET_CHARS: usize = 40;
+/// How exact a token's last use is. Each change is a write to the store.
+const LAST_USE_PRECISION: Millis = 60_000;
+
+/// Stores a new token, and returns it with its text: `gatehouse-token_ACCOUNT_NAME_SECRET`.
+pub(in crate::api) async fn create(
+    broker: &Broker,
+    account: &str,
+    name: &str,
+    request: ApiTokenRequest,
+    creator: &User,
+) -> Result<(ApiToken, String), Rejection> {
+    check_label(name).map_err(|reason| Rejection::Invalid(reason.to_string()))?;
+    request.clusters.as_deref().map_or(Ok(()), check_clusters)?;
+    let secret = random::name("", SECRET_CHARS);
+    let now = clock::now();
+    let token = ApiToken {
+        name: name.to_owned(),
+        digest: digest_of(&secret),
+        role: request.role.unwrap_or(Role::Viewer),
+        clusters: request.clusters,
+        created_by: creator.label(),
+        created: now,
+        expires: clock::after(now, lifetime(request.expires.as_deref())?),
+        last_used: None,
+    };
+    loop {
+        let mut transaction = broker.transaction();
+        let all: Vec<ApiToken> = transaction.all(&keys::api_token(account, "")).await?;
+        if all.iter().any(|it| it.name == name) {
+            return Err(Rejection::Conflict(format!(
+                "the API token {name} exists, and its secret cannot be shown again: revoke it, or choose another name"
+            )));
+        }
+        if all.len() >= MAX_TOKENS {
+            return Err(Rejection::Unprocessable(format!(
+                "the account has {MAX_TOKENS} API tokens, which is the limit: revoke one"
+            )));
+        }
+        transaction.put(keys::api_token(account, name), &token, None);
+        if transaction.commit().await?.is_some() {
+            return Ok((
+                token,
+                format!("{API_TOKEN_PREFIX}{account}_{name}_{secret}"),
+            ));
+        }
+    }
+}
+
+pub(in crate::api) async fn revoke(
+    broker: &Broker,
+    account: &str,
+    name: &str,
+) -> Result<(), Rejection> {
+    let key = keys::api_token(account, name);
+    loop {
+        let mut transaction = broker.transaction();
+        if transaction.entry(&key).await?.is_none() {
+            return Err(Rejection::NotFound(format!(
+                "the account has no API token named {}",
+                quoted(name)
+            )));
+        }
+        transaction.delete(key.clone());
+        if transaction.commit().await?.is_some() {
+            return Ok(());
+        }
+    }
+}
+
+impl Logins {
+    /// The holder of an API token. `text` is what follows its prefix.
+    pub(in crate::api) async fn verify_api_token(
+        &self,
+        broker: &Broker,
+        text: &str,
+    ) -> Result<User, LoginError> {
+        let [account, name, secret] = Vec::from_iter(text.splitn(3, '_'))[..] else {
+            return Err(LoginError::NoApiToken);
+        };
+        let account = self.accounts.all().find(|it| it.name == account);
+        let account = account
+            .filter(|_| check_label(name).is_ok())
+            .ok_or(LoginError::NoApiToken)?;
+        let key = keys::api_token(&account.name, name);
+        let now = clock::now();
+        let is_valid = |it: &ApiToken| {
+            verify_slices_are_equal(it.digest.as_bytes(), digest_of(secret).as_bytes()).is_ok()
+                && now < it.expires
+        };
+        let mut transaction = broker.transaction();
+        let token = transaction.get::<ApiToken>(&key).await?;
+        let mut token = token.filter(is_valid).ok_or(LoginError::NoApiToken)?;
+        if token
+            .last_used
+            .is_none_or(|it| it.abs_diff(now) >= LAST_USE_PRECISION)
+        {
+            token.last_used = Some(now);
+            transaction.put(key.clone(), &token, None);
+            // After a conflict, another request has recorded its use, or the token has just been revoked.
+            transaction.commit().await?;
+        }
+        Ok(User {
+            id: format!("token-{}-{}", token.name, token.created),
+            name: token.name,
+            kind: UserKind::ApiToken,
+            accounts: vec![(Arc::clone(account), token.role)],
+            groups: Vec::new(),
+            started: token.created,
+            expires: token.expires,
+            clusters: token.clusters,
+            key,
+        })
+    }
+}
+
+fn lifetime(given: Option<&str>) -> Result<Duration, Rejection> {
+    let Some(text) = given else {
+        return Ok(DEFAULT_LIFETIME);
+    };
+    let lifetime = parse_duration(text, LIFETIMES)
+        .ok()
+        .filter(|it| LIFETIMES.contains(it));
+    lifetime.ok_or_else(|| {
+        Rejection::Invalid(format!(
+            "expires: {} is not a duration from 10m to 365d",
+            quoted(text)
+        ))
+    })
+}
+
+fn check_clusters(patterns: &[String]) -> Result<(), Rejection> {
+    let invalid = |reason: String| Rejection::Invalid(format!("clusters: {reason}"));
+    if !(1..=MAX_CLUSTERS).contains(&patterns.len()) {
+        return Err(invalid(format!(
+            "list 1 to {MAX_CLUSTERS} names, or leave the field out for all clusters"
+        )));
+    }
+    for pattern in patterns {
+        let name = pattern.strip_suffix('*').unwrap_or(pattern);
+        if check_id(name).is_err() || name.contains(['*', ',', ' ']) {
+            return Err(invalid(format!(
+                "{} is neither a cluster's name nor a prefix such as pr-*",
+                quoted(pattern)
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn digest_of(secret: &str) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, secret.as_bytes()))
+}
