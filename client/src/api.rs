@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use reqwest::{Method, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tenant_api::Problem;
+use tenant_api::{API_TOKEN_PREFIX, Problem};
 
 /// Longer than the broker's own.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -43,7 +43,7 @@ pub(crate) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
 pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<Refusal>()
-        .is_some_and(|it| it.status.is_server_error())
+        .is_some_and(|it| it.status.is_server_error() || it.status == StatusCode::TOO_MANY_REQUESTS)
         || error.downcast_ref::<reqwest::Error>().is_some()
 }
 
@@ -67,6 +67,7 @@ impl Api {
     pub(crate) fn new(server: Url, ca: Option<&str>, token: Option<String>) -> Result<Self> {
         let mut http = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
+            .user_agent(concat!("gatehouse/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT);
         if let Some(ca) = ca {
@@ -83,6 +84,13 @@ impl Api {
         })
     }
 
+    /// Whether its token is that of a session, and not an API token.
+    pub(crate) fn has_session(&self) -> bool {
+        self.token
+            .as_ref()
+            .is_some_and(|it| !it.starts_with(API_TOKEN_PREFIX))
+    }
+
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
         self.send(Method::GET, path, &())
     }
@@ -92,6 +100,16 @@ impl Api {
         &self,
         method: Method,
         path: &[&str],
+        body: &impl Serialize,
+    ) -> Result<T> {
+        self.send_with_query(method, path, &[], body)
+    }
+
+    pub(crate) fn send_with_query<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &[(&str, &str)],
         body: &impl Serialize,
     ) -> Result<T> {
         let (body, mut first_failure) = (serde_json::to_value(body)?, None);
@@ -107,6 +125,9 @@ impl Api {
             .expect("it is an https URL")
             .push("v1")
             .extend(path);
+        if !query.is_empty() {
+            url.query_pairs_mut().extend_pairs(query);
+        }
         loop {
             let mut request = self.http.request(method.clone(), url.clone());
             if let Some(token) = &self.token {
@@ -146,7 +167,7 @@ impl Api {
                 .with_context(|| format!("{server} is not a broker, or needs a newer gatehouse"));
         }
         let description = match serde_json::from_slice::<Problem>(&body) {
-            _ if status == StatusCode::UNAUTHORIZED && self.token.is_some() => {
+            _ if status == StatusCode::UNAUTHORIZED && self.has_session() => {
                 format!(
                     "your session has ended: run `gatehouse login {}`",
                     server.authority()

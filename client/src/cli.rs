@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Parser, Subcommand};
 use serde_json::Value;
-use tenant_api::parse_point_name;
+use tenant_api::{Role, parse_point_name};
 use terminal::cli::Documents;
 
 /// Order and manage your Kubernetes clusters
@@ -39,8 +40,11 @@ pub(crate) enum Command {
     ///
     /// Opens a browser if the operator has an OIDC provider, and otherwise asks for an account and its password.
     Login(Login),
-    /// End the session, and forget its tokens
+    /// End the session, and forget its tokens; an API token stays valid
     Logout,
+    /// List and end your sessions on all machines
+    #[command(subcommand)]
+    Session(Session),
     /// Show who is logged in, with the accounts and roles
     Whoami,
     /// List the plans that you can order, or the parameters of one
@@ -57,17 +61,24 @@ pub(crate) enum Command {
         plan: Option<String>,
         #[command(flatten)]
         hosts: Hosts,
-        /// Set a parameter, as text or JSON; `gatehouse plans PLAN` lists them
+        /// Set a parameter, as text, a list with commas, or JSON; `gatehouse plans PLAN` lists them
         #[arg(long, value_name = "NAME=VALUE", value_parser = parameter)]
         set: Vec<(String, Value)>,
     },
     /// List clusters, including deleted ones that can be restored
     List,
-    /// Show a cluster's health, notices, nodes and domains
+    /// Show a cluster's health, notices, applications, nodes and domains
     Show {
         /// Name of the cluster
         cluster: String,
     },
+    /// Show who has asked for what, and the results
+    History {
+        /// Name of the cluster
+        cluster: String,
+    },
+    /// Show the routers' access log for a cluster's host names, with the cause of each error
+    Logs(Logs),
     /// Add a cluster to your kubeconfig, and make it the current context
     Use {
         /// Name of the cluster
@@ -91,12 +102,20 @@ pub(crate) enum Command {
         /// Move to this plan
         #[arg(long, required_unless_present = "set")]
         plan: Option<String>,
-        /// Set a parameter, as text or JSON; `gatehouse plans PLAN` lists them
+        /// Set a parameter, as text, a list with commas, or JSON; `gatehouse plans PLAN` lists them
         #[arg(long, value_name = "NAME=VALUE", value_parser = parameter)]
         set: Vec<(String, Value)>,
     },
     /// Upgrade a cluster to the newest release, now
     Upgrade {
+        #[command(flatten)]
+        target: Target,
+        /// Do not ask for confirmation; without a terminal, there is no question anyway
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Cancel the update in progress, and return to the earlier parameters
+    Cancel {
         #[command(flatten)]
         target: Target,
     },
@@ -131,6 +150,9 @@ pub(crate) enum Command {
     /// Manage long-lived kubeconfigs for automation
     #[command(subcommand)]
     Credential(Credential),
+    /// Manage the tokens with which pipelines log in
+    #[command(subcommand)]
+    ApiToken(ApiToken),
     /// Print a short-lived token for kubectl, which runs this command by itself
     Token {
         /// Name of the cluster
@@ -151,12 +173,76 @@ pub(crate) struct Login {
     /// Read the account's password from standard input
     #[arg(long)]
     pub(crate) password_stdin: bool,
+    /// Read an API token from standard input
+    #[arg(long, conflicts_with_all = ["password", "password_stdin", "no_browser"])]
+    pub(crate) token_stdin: bool,
     /// Print the login page's address, and read the code that it ends with; for a machine without a browser
     #[arg(long, conflicts_with_all = ["password", "password_stdin"])]
     pub(crate) no_browser: bool,
     /// CA bundle (PEM) of the broker's certificate [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Session {
+    /// List your sessions
+    List,
+    /// End a session, or all but this one
+    End {
+        /// ID of the session, as `gatehouse session list` shows it
+        #[arg(required_unless_present = "others")]
+        id: Option<String>,
+        /// End all sessions but this one
+        #[arg(long, conflicts_with = "id")]
+        others: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ApiToken {
+    /// List the account's API tokens, with their last use
+    List,
+    /// Create an API token, and print it once
+    Create {
+        /// Name of the token
+        name: String,
+        /// Role in the account
+        #[arg(long, value_parser = PossibleValuesParser::new(["admin", "viewer"]).map(|it| if it == "admin" { Role::Admin } else { Role::Viewer }))]
+        role: Role,
+        /// Limit it to this cluster, or to names that start like `pr-*` [default: all clusters]
+        #[arg(long = "cluster", value_name = "NAME", value_delimiter = ',')]
+        clusters: Vec<String>,
+        /// Lifetime, from 10m to 365d [default: 90d]
+        #[arg(long, value_name = "DURATION")]
+        expires: Option<String>,
+    },
+    /// Revoke an API token
+    Revoke {
+        /// Name of the token
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Logs {
+    /// Name of the cluster
+    pub(crate) cluster: String,
+    /// Keep printing new requests
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Show only requests for this host name
+    #[arg(long)]
+    pub(crate) host: Option<String>,
+    /// Show only responses with this status, such as 404, 5xx or 400-599
+    #[arg(long)]
+    pub(crate) status: Option<String>,
+    /// Number of earlier requests to show, up to 1000
+    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 100)]
+    pub(crate) tail: u16,
 }
 
 /// The cluster of an operation.

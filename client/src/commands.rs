@@ -1,12 +1,15 @@
 //! Runs a command.
 
+mod api_tokens;
 mod browser;
 mod clusters;
 mod credentials;
 mod domains;
 mod kubectl;
 mod login;
+mod logs;
 mod operation;
+mod sessions;
 mod show;
 mod volumes;
 
@@ -34,10 +37,15 @@ pub(crate) fn run(Cli { global, command }: Cli) -> Result<()> {
         Command::Documents(documents) => Ok(documents.write::<Cli>()?),
         Command::Login(options) => login::log_in(&global, &options),
         Command::Logout => login::log_out(&global),
+        Command::Session(command) => sessions::run(&connect(&global)?.0, command, global.json),
         Command::Whoami => login::whoami(&connect(&global)?.0, global.json),
         Command::Plans { plan } => show::plans(&connect(&global)?.0, plan.as_deref(), global.json),
         Command::List => account()?.list(),
         Command::Show { cluster } => account()?.show(&cluster),
+        Command::History { cluster } => account()?.history(&cluster),
+        Command::Logs(options) => account()?.logs(&options),
+        Command::Cancel { target } => account()?.cancel(&target),
+        Command::ApiToken(command) => account()?.api_token(command),
         Command::Use { cluster } => account()?.use_cluster(&cluster),
         Command::Token { cluster } => account()?.print_token(&cluster),
         Command::Create {
@@ -76,13 +84,7 @@ pub(crate) fn run(Cli { global, command }: Cli) -> Result<()> {
                 },
             )
         }
-        Command::Upgrade { target } => account()?.update(
-            &target,
-            &Update {
-                upgrade: true,
-                ..Update::default()
-            },
-        ),
+        Command::Upgrade { target, yes } => account()?.upgrade(&target, yes),
         Command::Delete { target, yes } => account()?.delete(&target, yes),
         Command::Undelete {
             target,

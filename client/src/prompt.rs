@@ -25,6 +25,11 @@ pub(crate) fn password() -> Result<String> {
     Ok(terminal.read_secure_line()?.trim().to_owned())
 }
 
+/// Whether a person sees a question and can answer it.
+pub(crate) fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Succeeds if `yes` is set, or the user types `expected`.
 pub(crate) fn confirm(yes: bool, warning: &str, expected: &str) -> Result<()> {
     if yes {

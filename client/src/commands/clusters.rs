@@ -11,13 +11,25 @@ use crate::cli::{Hosts, Target};
 use crate::output::{self, one_line, progress};
 use crate::prompt;
 
+/// The parameters whose text is a list with commas.
+const LISTS: [&str; 5] = [
+    "domains",
+    "api_allow",
+    "apps_allow",
+    "apps_deny",
+    "accept_data_loss",
+];
+
 pub(super) fn parameters(hosts: Option<Hosts>, set: Vec<(String, Value)>) -> Result<Parameters> {
     let mut all = Parameters::new();
     if let Some(Hosts { workers, size }) = hosts {
         all.extend(workers.map(|it| ("workers".to_owned(), it.into())));
         all.extend(size.map(|it| ("size".to_owned(), it.into())));
     }
-    for (name, value) in set {
+    for (name, mut value) in set {
+        if let Some(text) = value.as_str().filter(|_| LISTS.contains(&&*name)) {
+            value = text.split([',', ' ']).filter(|it| !it.is_empty()).collect();
+        }
         ensure!(
             !all.contains_key(&name),
             "the parameter {name} is given twice"
@@ -87,6 +99,47 @@ impl Account {
         }
         let cluster = self.follow(accepted, target)?;
         output::result(self.json, &cluster, |_| String::new())
+    }
+
+    /// Scripts have always upgraded without `--yes`, so only a person at a terminal is asked.
+    pub(super) fn upgrade(&self, target: &Target, yes: bool) -> Result<()> {
+        let before: Cluster = self.get(&[&target.cluster])?;
+        if let Some(version) = before
+            .summary
+            .upgrade
+            .filter(|_| before.summary.state != State::Updating)
+        {
+            let warning = format!(
+                "This upgrades {} to the newest release, with Kubernetes {version}. Pods may restart, and it cannot be undone.",
+                target.cluster
+            );
+            prompt::confirm(yes || !prompt::is_interactive(), &warning, "yes")?;
+        }
+        let update = Update {
+            upgrade: true,
+            ..Update::default()
+        };
+        self.update(target, &update)
+    }
+
+    pub(super) fn cancel(&self, target: &Target) -> Result<()> {
+        let accepted = self.send(Method::POST, &[&target.cluster, "cancel"], &())?;
+        let (cluster, operation) = self.wait(accepted, target)?;
+        match known_state(&operation)? {
+            OperationState::Succeeded => bail!(
+                "the update had finished before it could be cancelled: undo it with another update"
+            ),
+            OperationState::InProgress => {
+                self.print(&cluster, "The update stops after its current step.")
+            }
+            OperationState::Failed => self.print(
+                &cluster,
+                &format!(
+                    "{}. The cluster has its earlier parameters.",
+                    operation.description
+                ),
+            ),
+        }
     }
 
     pub(super) fn delete(&self, target: &Target, yes: bool) -> Result<()> {

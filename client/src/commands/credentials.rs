@@ -24,6 +24,7 @@ impl Account {
                         namespace,
                         expires,
                         creator,
+                        it.downloaded_by.join(", "),
                     ]
                 });
                 output::result(self.json, &credentials, |_| {
@@ -35,6 +36,7 @@ impl Account {
                             "NAMESPACE",
                             "EXPIRES",
                             "CREATED BY",
+                            "ALSO DOWNLOADED BY",
                         ],
                         rows,
                     )

@@ -41,11 +41,8 @@ pub(super) fn describe(domains: &[tenant_api::Domain]) -> String {
     if domains.is_empty() {
         return "The cluster has no domains.\n".to_owned();
     }
-    let state = |domain: &tenant_api::Domain| match &domain.problem {
-        None => "ready".to_owned(),
-        Some(_) if !domain.missing_records.is_empty() => "waiting for DNS records".to_owned(),
-        Some(problem) => problem.clone(),
-    };
+    let state =
+        |domain: &tenant_api::Domain| domain.problem.as_deref().unwrap_or("ready").to_owned();
     let mut text = table(
         ["DOMAIN", "STATE"],
         domains.iter().map(|it| [it.name.clone(), state(it)]),
@@ -55,7 +52,7 @@ pub(super) fn describe(domains: &[tenant_api::Domain]) -> String {
         Vec::from_iter(records.map(|it| [it.name.clone(), it.kind.clone(), it.value.clone()]));
     if !records.is_empty() {
         text += &format!(
-            "\nCreate these records at your DNS provider:\n{}",
+            "\nCreate or correct these records at your DNS provider:\n{}",
             table(["NAME", "TYPE", "VALUE"], records)
         );
     }

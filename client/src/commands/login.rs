@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use reqwest::{Method, StatusCode};
-use tenant_api::{LoginMethods, NewSession, PasswordLogin, Session};
+use tenant_api::{API_TOKEN_PREFIX, LoginMethods, NewSession, PasswordLogin, Session};
 
 use super::browser;
 use crate::api::{Api, has_status};
@@ -17,21 +17,11 @@ pub(super) fn log_in(global: &Global, options: &cli::Login) -> Result<()> {
         saved.ca = Some(ca::read(file)?);
     }
     let mut api = Api::new(server, saved.ca.as_deref(), None)?;
-    let methods: LoginMethods = api.get(&["login"])?;
-    ensure!(
-        methods.oidc || !options.no_browser,
-        "this broker has no OIDC provider: leave out --no-browser"
-    );
-    let NewSession { token, session } =
-        if methods.oidc && !options.password && !options.password_stdin {
-            browser::log_in(&api, options.no_browser)?
-        } else {
-            api.send(
-                Method::POST,
-                &["login", "password"],
-                &password(global, options)?,
-            )?
-        };
+    let NewSession { token, session } = if options.token_stdin {
+        verify_api_token(&mut api)?
+    } else {
+        start_session(&api, global, options)?
+    };
     let has = |name: &String| session.accounts.iter().any(|it| it.name == *name);
     if let Some(wanted) = &global.account {
         ensure!(
@@ -57,10 +47,37 @@ pub(super) fn log_in(global: &Global, options: &cli::Login) -> Result<()> {
     logins::save(&api.server, login)?;
     // Nobody has the earlier token any more.
     api.token = saved.token;
-    if api.token.is_some() {
+    if api.has_session() {
         let _ = api.send::<()>(Method::DELETE, &["session"], &());
     }
     output::result(global.json, &session, |it| describe(it, &api))
+}
+
+fn start_session(api: &Api, global: &Global, options: &cli::Login) -> Result<NewSession> {
+    let methods: LoginMethods = api.get(&["login"])?;
+    ensure!(
+        methods.oidc || !options.no_browser,
+        "this broker has no OIDC provider: leave out --no-browser"
+    );
+    if methods.oidc && !options.password && !options.password_stdin {
+        return browser::log_in(api, options.no_browser);
+    }
+    api.send(
+        Method::POST,
+        &["login", "password"],
+        &password(global, options)?,
+    )
+}
+
+fn verify_api_token(api: &mut Api) -> Result<NewSession> {
+    let token = prompt::line("")?;
+    ensure!(
+        token.starts_with(API_TOKEN_PREFIX) && token.bytes().all(|it| it.is_ascii_graphic()),
+        "standard input has no API token: pass the line that `gatehouse api-token create` printed, which starts with {API_TOKEN_PREFIX}"
+    );
+    api.token = Some(token.clone());
+    let session = api.get(&["session"])?;
+    Ok(NewSession { token, session })
 }
 
 fn password(global: &Global, options: &cli::Login) -> Result<PasswordLogin> {
@@ -87,6 +104,10 @@ pub(super) fn log_out(global: &Global) -> Result<()> {
     let token = login.token.take();
     let api = Api::new(server, login.ca.as_deref(), token)?;
     logins::save(&api.server, login)?;
+    if api.token.is_some() && !api.has_session() {
+        progress("The API token is removed from this machine. It stays valid until it is revoked.");
+        return Ok(());
+    }
     match api.send::<()>(Method::DELETE, &["session"], &()) {
         Err(error) if !has_status(&error, StatusCode::UNAUTHORIZED) => {
             return Err(error.context(

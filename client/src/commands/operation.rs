@@ -10,6 +10,7 @@ use super::Account;
 use crate::api::{has_status, is_transient};
 use crate::cli::Target;
 use crate::output::progress;
+use crate::prompt;
 
 const POLL: Duration = Duration::from_secs(1);
 /// Outlasts an upgrade of the broker.
@@ -17,10 +18,33 @@ const MAX_OUTAGE: Duration = Duration::from_secs(300);
 
 impl Account {
     /// Returns the cluster once the operation in the broker's response has succeeded, or at once if there is none.
-    pub(super) fn follow(&self, mut cluster: Cluster, target: &Target) -> Result<Cluster> {
+    pub(super) fn follow(&self, accepted: Cluster, target: &Target) -> Result<Cluster> {
+        if known_state(&accepted.summary.operation)? != OperationState::InProgress {
+            return Ok(accepted);
+        }
+        let (cluster, operation) = self.wait(accepted, target)?;
+        if operation.state == OperationState::Failed {
+            bail!("{}", operation.description);
+        }
+        Ok(cluster)
+    }
+
+    /// Waits until the cluster's latest operation has ended, and returns both.
+    pub(super) fn wait(
+        &self,
+        mut cluster: Cluster,
+        target: &Target,
+    ) -> Result<(Cluster, Operation)> {
         let first = cluster.summary.operation.clone();
-        if known_state(&first)? != OperationState::InProgress {
-            return Ok(cluster);
+        if prompt::is_interactive() && !target.no_wait {
+            let cancel = if first.cancellable {
+                format!("; `gatehouse cancel {}` stops it", target.cluster)
+            } else {
+                String::new()
+            };
+            progress(&format!(
+                "If you press Ctrl-C, the operation continues{cancel}."
+            ));
         }
         let (began, mut reached, mut shown) = (Instant::now(), Instant::now(), String::new());
         loop {
@@ -31,14 +55,14 @@ impl Account {
             let operation = operation
                 .context("another operation has replaced this one: see `gatehouse show`")?;
             if known_state(&operation)? == OperationState::Failed {
-                bail!("{}", operation.description);
+                return Ok((cluster, operation));
             }
             if operation.description != shown {
                 shown.clone_from(&operation.description);
                 progress(&format!("{:>4} s  {shown}", began.elapsed().as_secs()));
             }
             if operation.state == OperationState::Succeeded || target.no_wait {
-                return Ok(cluster);
+                return Ok((cluster, operation));
             }
             std::thread::sleep(POLL);
             match self.get(&[&cluster.summary.name]) {

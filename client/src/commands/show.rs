@@ -1,12 +1,16 @@
-//! `plans`, `list` and `show`.
+//! `plans`, `list`, `show` and `history`.
+
+mod applications;
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
-use tenant_api::{Cluster, Clusters, Extensible, Plan, Plans, State, Summary};
+use tenant_api::{
+    Cluster, Clusters, Extensible, Operation, OperationState, Plan, Plans, State, Summary,
+};
 
 use super::{Account, domains};
 use crate::api::Api;
-use crate::output::{self, one_line, table, word};
+use crate::output::{self, one_line, or_dash, table, word};
 
 pub(super) fn plans(api: &Api, name: Option<&str>, as_json: bool) -> Result<()> {
     let plans: Plans = api.get(&["plans"])?;
@@ -30,10 +34,21 @@ pub(super) fn plans(api: &Api, name: Option<&str>, as_json: bool) -> Result<()> 
                 plan.description.clone(),
             ]
         };
-        table(
+        let mut text = table(
             ["PLAN", "KUBERNETES", "WORKERS", "SIZES", "DESCRIPTION"],
             plans.plans.iter().map(row),
-        )
+        );
+        if !plans.sizes.is_empty() {
+            let rows = plans.sizes.iter().map(|it| {
+                [
+                    it.name.clone(),
+                    it.cpus.to_string(),
+                    applications::size(it.memory_bytes),
+                ]
+            });
+            text += &format!("\n{}", table(["SIZE", "CPUS", "MEMORY"], rows));
+        }
+        text
     })
 }
 
@@ -104,10 +119,51 @@ impl Account {
     pub(super) fn show(&self, cluster: &str) -> Result<()> {
         output::result(self.json, &self.get(&[cluster])?, details)
     }
+
+    pub(super) fn history(&self, cluster: &str) -> Result<()> {
+        let Cluster {
+            summary,
+            mut history,
+            ..
+        } = self.get(&[cluster])?;
+        history.insert(0, summary.operation);
+        let row = |it: &Operation| {
+            [
+                it.started.clone(),
+                or_dash(it.requested_by.as_ref()),
+                or_dash(it.request.as_ref()),
+                if it.state == OperationState::Succeeded {
+                    word(&it.state)
+                } else {
+                    it.description.clone()
+                },
+            ]
+        };
+        output::result(self.json, &history, |history| {
+            table(
+                ["STARTED", "USER", "REQUEST", "RESULT"],
+                history.iter().map(row),
+            )
+        })
+    }
+}
+
+/// A newer release may have the same Kubernetes, and newer add-ons or fixes.
+fn upgrade_target(cluster: &Summary) -> Option<&str> {
+    let version = cluster.upgrade.as_deref()?;
+    Some(if version == cluster.kubernetes {
+        "a newer release with the same Kubernetes"
+    } else {
+        version
+    })
 }
 
 fn remark(cluster: &Summary) -> String {
-    match (&cluster.state, &cluster.restorable_until, &cluster.upgrade) {
+    match (
+        &cluster.state,
+        &cluster.restorable_until,
+        upgrade_target(cluster),
+    ) {
         (
             Extensible::Known(State::Creating | State::Updating | State::Deleting | State::Failed),
             ..,
@@ -136,10 +192,7 @@ fn details(cluster: &Cluster) -> String {
         ),
     ];
     facts.extend(
-        summary
-            .upgrade
-            .as_ref()
-            .map(|it| ("Upgrade", format!("to {it}, with `gatehouse upgrade`"))),
+        upgrade_target(summary).map(|it| ("Upgrade", format!("to {it}, with `gatehouse upgrade`"))),
     );
     facts.extend(cluster.checked.clone().map(|it| ("Checked", it)));
     facts.extend(
@@ -162,12 +215,9 @@ fn details(cluster: &Cluster) -> String {
             .map(|(name, it)| format!("{name:18}{}\n", one_line(it))),
     );
     if !cluster.nodes.is_empty() {
-        let rows = cluster
-            .nodes
-            .iter()
-            .map(|it| [it.name.clone(), it.role.clone(), it.state.clone()]);
-        text += &format!("\n{}", table(["NODE", "ROLE", "STATE"], rows));
+        text += &format!("\n{}", applications::nodes(&cluster.nodes));
     }
+    text.extend(cluster.applications.as_ref().map(applications::describe));
     if !cluster.domains.is_empty() {
         text += &format!("\n{}", domains::describe(&cluster.domains));
     }

@@ -20,10 +20,21 @@ use crate::prompt;
 /// How long a list waits for the check that finds new claims.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
+fn check_claim(claim: &str) -> Result<()> {
+    ensure!(
+        claim.contains('/'),
+        "the claim {claim} lacks its namespace: write it like default/{claim}"
+    );
+    Ok(())
+}
+
 impl Account {
     pub(super) fn volume(&self, command: Volume) -> Result<()> {
         match command {
-            Volume::List { cluster, claim } => self.list_volumes(&cluster, claim.as_deref()),
+            Volume::List { cluster, claim } => {
+                claim.as_deref().map_or(Ok(()), check_claim)?;
+                self.list_volumes(&cluster, claim.as_deref())
+            }
             Volume::Backup { target, name } => {
                 let name = name.map(|name| ("restore_point", json!(name)));
                 self.request(
@@ -54,6 +65,7 @@ impl Account {
             name.is_none() || claims.len() == 1,
             "--as takes one claim: restore each in its own command"
         );
+        claims.iter().try_for_each(|it| check_claim(it))?;
         let at = arguments.at.as_deref().map(parse_point_time).transpose();
         let at = at.map_err(|advice| anyhow!("--at {advice}"))?;
         let named = arguments.point.clone().map(PointSelector::Named);

@@ -150,6 +150,7 @@ fn a_cluster_is_scaled_upgraded_deleted_and_undeleted_and_nothing_is_destroyed_u
     );
 
     machine.fails("gatehouse volume restore shop a/b", "no restore point");
+    machine.fails("gatehouse volume restore shop b", "write it like default/b");
     for command in [
         "delete shop",
         "credential revoke shop ci",

@@ -5,6 +5,7 @@
 mod api;
 mod client;
 mod fleet;
+mod history;
 mod kills;
 mod lifecycle;
 mod login;
@@ -17,3 +18,4 @@ mod safety;
 mod several;
 mod store;
 mod tenant_api;
+mod tokens;

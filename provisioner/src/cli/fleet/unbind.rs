@@ -23,7 +23,7 @@ pub(super) struct UnbindArgs {
     cluster: Option<String>,
     /// ID of the binding, as `fleet run CLUSTER credentials list` shows it [default: all]
     binding: Option<String>,
-    /// Revoke the bindings of all clusters that this account has ordered
+    /// Revoke the bindings of all clusters that this account has ordered, and its API tokens
     #[arg(long, conflicts_with = "cluster")]
     account: Option<String>,
     /// Do not ask for confirmation
@@ -41,10 +41,15 @@ pub(super) fn run(client: &Client, args: &UnbindArgs) -> Result<u8> {
         count > 0 || args.binding.is_none(),
         "the cluster has no such binding: see `provisioner fleet run CLUSTER credentials list`"
     );
-    if count > 0
+    let tokens = if args.account.is_some() {
+        " and the account's API tokens"
+    } else {
+        ""
+    };
+    if (count > 0 || args.account.is_some())
         && !args.yes
         && !agreed(&format!(
-            "The kubeconfigs of {count} binding(s) will stop working."
+            "The kubeconfigs of {count} binding(s){tokens} will stop working."
         ))?
     {
         return Ok(FAILED);

@@ -1,0 +1,98 @@
+//! A cluster's applications and the load of its nodes, as `show` prints them.
+
+use tenant_api::{Applications, Node, UnreadyWorkload};
+
+use crate::output::{one_line, table};
+
+pub(super) fn size(bytes: u64) -> String {
+    match bytes >> 20 {
+        mebibytes @ ..1024 => format!("{mebibytes} MiB"),
+        mebibytes if mebibytes % 1024 == 0 => format!("{} GiB", mebibytes / 1024),
+        mebibytes => format!("{:.1} GiB", mebibytes as f64 / 1024.0),
+    }
+}
+
+fn share(used: u64, total: u64) -> String {
+    format!("{} of {}", size(used), size(total))
+}
+
+pub(super) fn nodes(nodes: &[Node]) -> String {
+    let row = |node: &Node| {
+        let usage = node.usage.map(|it| {
+            [
+                format!("{} % of {}", it.cpu_percent, it.cpus),
+                share(it.memory_used_bytes, it.memory_bytes),
+                share(it.disk_used_bytes, it.disk_bytes),
+            ]
+        });
+        let [cpu, memory, disk] = usage.unwrap_or(["-"; 3].map(str::to_owned));
+        [
+            node.name.clone(),
+            node.role.clone(),
+            node.state.clone(),
+            cpu,
+            memory,
+            disk,
+        ]
+    };
+    table(
+        ["NODE", "ROLE", "STATE", "CPU", "MEMORY", "DISK"],
+        nodes.iter().map(row),
+    )
+}
+
+/// Each part that is not empty starts with a blank line.
+pub(super) fn describe(applications: &Applications) -> String {
+    let Applications {
+        urls,
+        ports,
+        unready,
+        volumes,
+        truncated,
+    } = applications;
+    let mut parts = Vec::new();
+    if !urls.is_empty() {
+        parts.push(table(["URL"], urls.iter().map(|it| [it.clone()])));
+    }
+    if !ports.is_empty() {
+        parts.push(table(
+            ["SERVICE", "PUBLIC ADDRESS"],
+            ports
+                .iter()
+                .map(|it| [it.service.clone(), it.address.clone()]),
+        ));
+    }
+    if !volumes.is_empty() {
+        let rows = volumes
+            .iter()
+            .map(|it| [it.claim.clone(), share(it.used_bytes, it.capacity_bytes)]);
+        parts.push(table(["VOLUME", "USED"], rows));
+    }
+    parts.extend(unready.iter().map(workload));
+    if *truncated {
+        parts.push("Only the first 20 entries of each list are shown.\n".to_owned());
+    }
+    parts.iter().flat_map(|it| ["\n", it]).collect()
+}
+
+fn workload(workload: &UnreadyWorkload) -> String {
+    let UnreadyWorkload {
+        kind,
+        namespace,
+        name,
+        ready,
+        wanted,
+        ..
+    } = workload;
+    let mut lines = vec![format!(
+        "{kind} {namespace}/{name} has {ready} of {wanted} pods ready."
+    )];
+    if let Some(pod) = &workload.pod {
+        let reason = workload.reason.as_deref().unwrap_or("not ready");
+        lines.push(format!(
+            "  {pod}: {reason}; see `kubectl logs --namespace {namespace} {pod}`"
+        ));
+    }
+    lines.extend(workload.events.iter().map(|it| format!("  {it}")));
+    lines.iter().map(|it| one_line(it) + "\n").collect()
+}
