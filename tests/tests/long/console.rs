@@ -53,10 +53,17 @@ fn every_page_and_state_works_by_keyboard_and_passes_axe() {
     tab.press("Create cluster");
     tab.fill("name", "shop");
     tab.inspect("order");
-    tab.press("More settings");
-    tab.fill("maintenance_window", "soon");
+    tab.shows("form", "2 CPUs, 4 GiB of memory");
+    for group in [
+        "Applications",
+        "Kubernetes API and security",
+        "Maintenance and data",
+    ] {
+        tab.press(group);
+    }
+    tab.fill("api_allow", "office");
     tab.press("Create cluster");
-    tab.shows("form .alert", "maintenance_window");
+    tab.shows("form .alert", "api_allow");
     tab.inspect("order-failed");
     tab.press("Cancel");
     tab.shows("h1", "Clusters");
@@ -101,7 +108,7 @@ fn every_page_and_state_works_by_keyboard_and_passes_axe() {
     tab.shows("#credentials", "ci");
     assert_eq!(
         tab.run("[...document.querySelectorAll('main button')].map((it) => it.innerText)"),
-        json!(["Connect", "Hour", "Day"])
+        json!(["Connect", "Copy", "Copy", "Hour", "Day"])
     );
     tab.inspect("cluster-viewer");
     provider.remove_user("vic").unwrap();
@@ -112,6 +119,11 @@ fn every_page_and_state_works_by_keyboard_and_passes_axe() {
     ));
     tab.shows("pre", "a-code");
     tab.inspect("login-code");
+    tab.open(&format!(
+        "https://{HOST}/callback?state=cli.8080.x&code=a-code"
+    ));
+    tab.shows("main", "It is waiting on port 8080");
+    tab.inspect("login-terminal");
     tab.has_no_errors();
 }
 
@@ -132,11 +144,54 @@ fn a_person_can_log_out_while_the_provider_is_down() {
     holder.call("GET", "session", &json!(null)).expect(401);
 }
 
+#[test]
+fn a_person_manages_api_tokens_and_sessions_and_learns_of_a_failed_logout() {
+    let (broker, provider, mut tab) = start();
+    tab.log_in_as("ann");
+    tab.shows("h2", "No clusters yet");
+    tab.press("API tokens");
+    tab.press("Create token");
+    tab.fill("name", "ci");
+    tab.fill("clusters", "pr-*");
+    tab.inspect("dialog-token");
+    tab.press("Create");
+    tab.shows("#secret", "gatehouse-token_");
+    tab.inspect("dialog-secret");
+    let token = tab.run("document.querySelector('#secret code').innerText");
+    tab.run("navigator.clipboard.writeText = async (it) => { window.copied = it; }; 0");
+    tab.press("Copy");
+    tab.until(&format!("window.copied === {token}"));
+    tab.confirm("Done");
+    let pipeline = broker.with_token(token.as_str().unwrap());
+    pipeline.call("GET", "session", &json!(null)).expect(200);
+    tab.shows("td", "pr-*");
+    tab.inspect("tokens");
+    tab.press("Revoke");
+    tab.confirm("Revoke");
+    pipeline.call("GET", "session", &json!(null)).expect(401);
+
+    let elsewhere = broker.log_in_at(&provider, "ann");
+    tab.shows("main", "No API tokens yet");
+    tab.press("Sessions");
+    tab.shows("td", "This session");
+    tab.inspect("sessions");
+    tab.press("End");
+    tab.confirm("End");
+    elsewhere.call("GET", "session", &json!(null)).expect(401);
+
+    broker.kill();
+    tab.press("Log out");
+    tab.shows("dialog", "Your session is still valid");
+    tab.inspect("dialog-logout");
+}
+
 fn changes(broker: &Broker, tab: &mut Tab) {
     tab.press("Edit");
     tab.fill("workers", "3");
-    tab.press("More settings");
+    tab.press("Applications");
     tab.fill("apps_allow", "203.0.113.0/24, 198.51.100.7");
+    tab.press("Maintenance and data");
+    tab.run("document.querySelector('[value=Sat]').click()");
     tab.inspect("dialog-edit");
     tab.confirm("Save");
     tab.shows("#nodes", "worker-4");
@@ -146,8 +201,21 @@ fn changes(broker: &Broker, tab: &mut Tab) {
         .take();
     assert_eq!(
         parameters,
-        json!({"workers": 3, "apps_allow": ["203.0.113.0/24", "198.51.100.7"]})
+        json!({"workers": 3, "apps_allow": ["203.0.113.0/24", "198.51.100.7"], "maintenance_window": "Sat 22:00-04:00"})
     );
+
+    tab.shows("#settings", "Sat 22:00-04:00");
+    tab.shows("#history", "ann@example.org");
+
+    let stuck = broker.world.block(Verb::Apply, "");
+    tab.press("Edit");
+    tab.fill("workers", "4");
+    tab.confirm("Save");
+    tab.press("Stop the update");
+    tab.confirm("Stop the update");
+    tab.shows("#progress", "was cancelled by ann@example.org");
+    drop(stuck);
+    tab.until("document.querySelectorAll('#nodes tbody tr').length === 4");
 
     broker.offer(&["1.32.0", "1.33.0"]);
     tab.press("Upgrade");

@@ -50,6 +50,7 @@ fn two_browsers_and_the_client_stay_logged_in_until_the_person_is_disabled() {
     let url = output.lines().find_map(|it| it.strip_prefix("Log in at "));
     laptop.open(url.unwrap());
     enter_password(&mut laptop);
+    laptop.press("Log in the terminal");
     assert!(login.wait(PATIENCE).unwrap().success(), "{}", login.log());
 
     for round in 0..4 {

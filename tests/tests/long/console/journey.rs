@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use harness::clients::browser::Browser;
 use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::objects::{ingress, stateful, web};
+use harness::cluster::provisioned::objects::{deployment, ingress, stateful, web};
 use harness::cluster::provisioned::platform::{BROKER, Platform};
 use harness::cluster::provisioned::{Person, ZONE};
 use harness::cluster::wait;
@@ -55,14 +55,22 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     let id = platform.introduce(&user, "shop").unwrap();
     log_in_client(&mut tab, &user);
     assert!(user.kubectl(&["get", "nodes"]).unwrap().contains(" Ready "));
+    let identity = user.kubectl(&["auth", "whoami"]).unwrap();
+    assert!(
+        identity.contains("gatehouse:user:ann@example.org")
+            && identity.contains("gatehouse:group:admins"),
+        "{identity}"
+    );
 
     let app = format!("shop-apps-{id}.{ZONE}");
     platform.site.load_shop(&["h1"]).unwrap();
     user.resolve(&app, router).unwrap();
+    let crashing = json!({"containers": [{"name": "main", "image": "gatehouse.test/web:1", "command": ["false"]}]});
     for object in [
         web("shop", 1),
         ingress(&app, "shop"),
         stateful("ledger", "web", "64Mi"),
+        deployment("mailer", 1, crashing, &json!({"port": 80})),
     ] {
         user.kubectl_with(&["apply", "-f", "-"], &object).unwrap();
     }
@@ -83,10 +91,8 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     tab.fill("domain", DOMAIN);
     tab.confirm("Add");
     // This name server resolves every name to the router, so only the TXT record is missing.
-    tab.shows(
-        "#domains",
-        &format!("_gatehouse.{DOMAIN} TXT gatehouse-cluster="),
-    );
+    tab.shows("#domains", &format!("_gatehouse.{DOMAIN}"));
+    tab.shows("#domains", "gatehouse-cluster=");
     tab.press("Back up now");
     tab.confirm("Back up");
     tab.shows("#history", "The volumes are backed up");
@@ -101,6 +107,13 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     );
     reaches(&mut platform, &mut tab, "healthy");
     tab.shows("#traffic", "p95");
+    let unpublished = format!("blog-apps-{id}.{ZONE}");
+    user.resolve(&unpublished, router).unwrap();
+    user.get(&format!("https://{unpublished}/")).unwrap();
+    tab.shows("#requests", "no Ingress has the host name");
+    tab.shows("#applications", &format!("https://{app}/"));
+    tab.shows("#workloads", "Back-off restarting failed container");
+    tab.shows("#nodes", "GiB of");
     tab.inspect("cluster");
     let total = "fetch('/v1/accounts/acme/clusters/shop/traffic?range=day', {headers: {Authorization: `Bearer ${localStorage.session}`}})
         .then((it) => it.json()).then((it) => it.points.some((it) => it.requests > 2 && it.mean_latency > 0))";
@@ -111,7 +124,7 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     );
 
     let records = tab
-        .run("[...document.querySelectorAll('#domains pre')].map((it) => it.innerText).join(' ')");
+        .run("[...document.querySelectorAll('#domains code')].map((it) => it.innerText).join(' ')");
     create_record(&platform, records.as_str().unwrap());
     tab.shows("#domains .badge", "ready");
 
@@ -125,8 +138,6 @@ fn a_person_orders_connects_adds_a_domain_restores_deletes_and_undeletes() {
     tab.confirm("Undelete");
     reaches(&mut platform, &mut tab, "healthy");
     platform.site.load_shop(&["h1"]).unwrap();
-    // The token from before the delete is revoked, and kubectl may still have it.
-    user.shell("gatehouse use shop").succeed().unwrap();
     assert_eq!(
         user.in_pod("ledger-0", "cat /data/sales").unwrap(),
         "2 teas"
@@ -177,6 +188,7 @@ fn log_in_client(tab: &mut Tab, user: &Person) {
     .unwrap();
     tab.open(url.trim());
     tab.press("Continue");
+    tab.press("Log in the terminal");
     tab.shows("body", "Return to your terminal");
     assert!(
         login

@@ -1,15 +1,12 @@
 // The dialogs of a cluster's page.
 
 import { call, pathOf } from "./api.js";
-import { dialog, download, field, h, input, messageOf, moment, select } from "./dom.js";
+import { command, dialog, download, field, h, input, messageOf, moment, select } from "./dom.js";
 import { parameterFields } from "./fields.js";
 import { NAME, NAME_HINT } from "./order.js";
 import { counted } from "./text.js";
 
 /** @typedef {import("./types").Context} Context */
-
-/** Parameters that have dialogs of their own. */
-const ELSEWHERE = ["domains", "back_up_volumes", "restore_volumes", "backup", "restore_point", "delete_restore_point", "partial_restore", "without_undo"];
 
 /**
  * @param {Context} context
@@ -50,7 +47,7 @@ export function connect({ account, cluster, path }) {
   const quoted = /^\w[\w.-]*$/.test(cluster.name) ? cluster.name : `-- '${cluster.name.replaceAll("'", "'\\''")}'`;
   const body = [
     paragraph("With the command gatehouse, kubectl acts as you, with tokens that renew themselves:"),
-    h("pre", {}, `gatehouse login ${location.host} --account ${account.name}\ngatehouse use ${quoted}`),
+    command(`gatehouse login ${location.host} --account ${account.name}\ngatehouse use ${quoted}`),
     paragraph("The kubeconfig below replaces the second command, and holds no secret. For one that works without gatehouse, an administrator can create a credential."),
   ];
   dialog(`Connect to ${cluster.name}`, { body, action: "Download kubeconfig", submit });
@@ -62,15 +59,17 @@ export function connect({ account, cluster, path }) {
  */
 export async function edit(context) {
   const { cluster } = context;
-  /** @type {import("./types").Plan[]} */
-  let plans;
+  /** @type {[import("./types").Plans, {volumes: import("./types").Volume[]}]} */
+  let responses;
   try {
-    ({ plans } = await call("GET", "/plans"));
+    responses = await Promise.all([call("GET", "/plans"), call("GET", `${context.path}/volumes`).catch(() => ({ volumes: [] }))]);
   } catch (error) {
     return dialog(`Edit ${cluster.name}`, { body: [h("p", { class: "alert" }, messageOf(error))], action: "Try again", submit: () => edit(context) });
   }
+  const [{ plans, sizes }, { volumes }] = responses;
+  const claims = volumes.filter((it) => it.node !== null).map((it) => it.claim);
   const current = { ...cluster.parameters, workers: cluster.workers, size: cluster.size };
-  const forms = new Map(plans.map((it) => [it.name, parameterFields(it.update_schema, current, ELSEWHERE)]));
+  const forms = new Map(plans.map((it) => [it.name, parameterFields(it.update_schema, { current, omitted: ["domains"], sizes, claims })]));
   const plan = select("plan", [...new Set([cluster.plan, ...forms.keys()])].map((it) => [it, it]), cluster.plan);
   const settings = h("div", { class: "stack" });
   const showSettings = () => settings.replaceChildren(...(forms.get(plan.value)?.nodes ?? [paragraph("This plan is no longer offered: choose another.")]));
@@ -88,9 +87,16 @@ export async function edit(context) {
 
 /** @param {Context} context */
 export function upgrade(context) {
-  const { name, upgrade } = context.cluster;
-  const body = [paragraph(`This upgrades to Kubernetes ${upgrade} now, whatever the maintenance window. Pods may restart. It cannot be undone.`)];
+  const { name, upgrade, kubernetes } = context.cluster;
+  const target = upgrade === kubernetes ? "a newer release with the same Kubernetes" : `Kubernetes ${upgrade}`;
+  const body = [paragraph(`This upgrades to ${target} now, whatever the maintenance window. Pods may restart. It cannot be undone.`)];
   dialog(`Upgrade ${name}`, { body, action: "Upgrade", submit: () => change(context, "PATCH", "", { upgrade: true }) });
+}
+
+/** @param {Context} context */
+export function cancel(context) {
+  const body = [paragraph("The update stops after its current step, and the cluster returns to its earlier settings. An upgrade that has begun is completed later.")];
+  dialog("Stop the update", { body, action: "Stop the update", cancel: "Let it continue", isDestructive: true, submit: () => change(context, "POST", "/cancel") });
 }
 
 /** @param {Context} context */
@@ -216,7 +222,7 @@ export function downloadCredential(context, name) {
     const { kubeconfig } = await call("GET", context.path + pathOf("credentials", name));
     download(`${context.cluster.name}-${name}.kubeconfig`, kubeconfig);
   };
-  dialog(`Download ${name}`, { body: [paragraph("Whoever has this file can use the cluster. The download is logged.")], action: "Download", submit });
+  dialog(`Download ${name}`, { body: [paragraph("Whoever has this file can use the cluster. The list of credentials will show that you have it.")], action: "Download", submit });
 }
 
 /**

@@ -1,6 +1,8 @@
 // Calls the tenant API. The session's token is in this origin's storage, which no other host name can read or write.
 
 const TOKEN = "session";
+/** The broker gives up on a change after 30 s. A read that takes long is repeated anyway. */
+const TIMEOUT_MILLISECONDS = { read: 20_000, change: 40_000 };
 
 export class ApiError extends Error {
   /**
@@ -43,11 +45,15 @@ export async function call(method, path, body) {
   const headers = new Headers(token === null ? {} : { Authorization: `Bearer ${token}` });
   if (body !== undefined) headers.set("Content-Type", "application/json");
   // Without cookies: an application under the same domain can set enough of them to make every request too large.
-  const request = fetch(`/v1${path}`, { method, headers, body: JSON.stringify(body), credentials: "omit" });
-  const response = await request.catch(() => {
-    throw new ApiError(0, "cannot reach the broker: check your connection");
-  });
-  const result = await response.json().catch(() => null);
+  const timer = new AbortController();
+  const { signal } = timer;
+  setTimeout(() => timer.abort(), TIMEOUT_MILLISECONDS[method === "GET" ? "read" : "change"]);
+  const unreachable = () => {
+    throw new ApiError(0, signal.aborted ? "the broker does not respond: check your connection" : "cannot reach the broker: check your connection");
+  };
+  const response = await fetch(`/v1${path}`, { method, headers, body: JSON.stringify(body), credentials: "omit", signal }).catch(unreachable);
+  const text = await response.text().catch(unreachable);
+  const result = response.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : null;
   if (response.ok) return result;
   if (response.status === 401 && !path.startsWith("/login") && token === localStorage.getItem(TOKEN)) {
     setToken(null);

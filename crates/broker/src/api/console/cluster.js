@@ -2,6 +2,7 @@
 
 import * as actions from "./actions.js";
 import { call, pathOf } from "./api.js";
+import * as applications from "./applications.js";
 import { charts, merged } from "./charts.js";
 import { badge, button, h, heading, messageOf, render } from "./dom.js";
 import * as sections from "./sections.js";
@@ -46,11 +47,15 @@ export function clusterPage(account, name) {
     progress: h("div", { id: "progress", role: "status" }),
     notices: panel("notices"),
     overview: h("dl", { id: "overview", class: "panel padded" }),
+    applications: panel("applications"),
+    workloads: panel("workloads"),
     traffic: panel("traffic"),
+    requests: panel("requests"),
     nodes: panel("nodes"),
     domains: panel("domains"),
     volumes: panel("volumes"),
     credentials: panel("credentials"),
+    settings: panel("settings"),
     history: panel("history"),
   };
   const [state, buttons] = [h("span", { id: "state" }), h("div", { class: "row" })];
@@ -71,7 +76,7 @@ export function clusterPage(account, name) {
     if (!isRunning(context.cluster)) return render(target, null, () => []);
     try {
       const data = await call("GET", path + route);
-      render(target, [data, context.cluster.state], () => build(data));
+      render(target, [data, context.cluster.state, context.cluster.applications?.volumes], () => build(data));
     } catch (error) {
       render(target, messageOf(error), () => [sections.title(title), h("p", { class: "alert" }, messageOf(error))]);
     }
@@ -106,10 +111,13 @@ export function clusterPage(account, name) {
     context = Object.assign(context ?? {}, { account, path, cluster, refresh: reload });
     render(state, cluster.state, () => [badge(cluster.state)]);
     render(buttons, [cluster.state, cluster.upgrade, cluster.backups.length], () => controls(context));
-    render(parts.progress, [cluster.operation, cluster.restorable_until], () => [sections.progress(cluster)]);
+    render(parts.progress, [cluster.operation, cluster.restorable_until], () => [sections.progress(context)]);
     render(parts.notices, cluster.notices, () => sections.notices(cluster));
-    render(parts.overview, { ...cluster, operation: null }, () => sections.overview(cluster));
-    render(parts.nodes, cluster.nodes, () => sections.nodes(cluster));
+    render(parts.overview, { ...cluster, operation: null, nodes: null, applications: null }, () => sections.overview(cluster));
+    render(parts.nodes, cluster.nodes, () => applications.nodes(cluster));
+    render(parts.applications, [cluster.applications?.urls, cluster.applications?.ports, isRunning(cluster)], () => (isRunning(cluster) ? applications.addresses(cluster) : []));
+    render(parts.workloads, cluster.applications?.unready ?? null, () => applications.workloads(cluster));
+    render(parts.settings, cluster.parameters, () => sections.settings(cluster));
     render(parts.domains, [cluster.domains, cluster.state], () => (isRunning(cluster) ? sections.domains(context) : []));
     render(parts.history, [cluster.operation, cluster.history], () => sections.history(cluster));
     const key = `${cluster.state} ${cluster.operation.started}`;
@@ -117,6 +125,7 @@ export function clusterPage(account, name) {
     [slowKey, slowAt] = [key, Date.now()];
     await Promise.all([
       load(parts.traffic, "Traffic", `/traffic?range=${range}`, trafficSection),
+      load(parts.requests, "Requests by host", "/logs?status=400-599&limit=300", (it) => applications.requests(context.cluster, it)),
       load(parts.volumes, "Volumes", "/volumes", (it) => sections.volumes(context, it.volumes, it.stale)),
       load(parts.credentials, "Credentials", "/credentials", (it) => sections.credentials(context, it.credentials)),
     ]);

@@ -9,6 +9,7 @@ function remark(cluster) {
   if (cluster.operation.state !== "succeeded") return cluster.operation.description;
   if (cluster.restorable_until !== null) return `Can be restored until ${moment(cluster.restorable_until)}`;
   if (cluster.notices.length > 0) return counted(cluster.notices.length, "notice");
+  if (cluster.upgrade === cluster.kubernetes) return "Can be upgraded to a newer release";
   return cluster.upgrade && `Can be upgraded to ${cluster.upgrade}`;
 }
 

@@ -83,6 +83,7 @@ export function heading(text) {
 const TONES = {
   healthy: "good", up: "good", ready: "good", valid: "good", succeeded: "good",
   unhealthy: "bad", down: "bad", failed: "bad",
+  "not ready": "bad",
   unchecked: "warn", unknown: "warn", pending: "warn", expired: "warn",
   creating: "busy", updating: "busy", deleting: "busy", joining: "busy", leaving: "busy", "in progress": "busy",
 };
@@ -102,6 +103,52 @@ export function button(text, action, options = {}) {
   if (options.of !== undefined) made.setAttribute("aria-label", `${text} ${options.of}`);
   made.addEventListener("click", action);
   return made;
+}
+
+/**
+ * A text to type elsewhere, with a button that copies it.
+ * @param {string} text
+ * @param {HTMLElement} [shown] What shows it.
+ */
+export function copyable(text, shown = h("code", {}, text)) {
+  const copy = async () => {
+    const isCopied = await navigator.clipboard.writeText(text).then(() => true, () => false);
+    // Where the browser refuses, the user can still press Ctrl-C.
+    if (!isCopied) getSelection()?.selectAllChildren(shown);
+    made.textContent = isCopied ? "Copied" : "Selected";
+    setTimeout(() => (made.textContent = "Copy"), 2000);
+  };
+  const made = button("Copy", copy, { class: "copy", of: text.slice(0, 80) });
+  return h("span", { class: "copyable" }, shown, made);
+}
+
+/** @param {string} text Lines for a shell. */
+export function command(text) {
+  return h("div", { class: "command" }, copyable(text, h("pre", {}, text)));
+}
+
+/** @param {number} bytes */
+export function size(bytes) {
+  return bytes < 2 ** 30 ? `${Math.round(bytes / 2 ** 20)} MiB` : `${Number((bytes / 2 ** 30).toFixed(1))} GiB`;
+}
+
+/**
+ * @param {string} label For screen readers.
+ * @param {number} share From 0 to 1.
+ * @param {string} text
+ */
+export function meter(label, share, text) {
+  return h("div", { class: "gauge" }, h("meter", { "aria-label": label, value: String(share), low: "0.7", high: "0.85", optimum: "0" }), h("span", {}, text));
+}
+
+/**
+ * A checkbox or a radio button with its label.
+ * @param {HTMLInputElement} control
+ * @param {string} label
+ * @param {string} [detail]
+ */
+export function choice(control, label, detail) {
+  return h("label", { class: "choice" }, control, h("span", {}, label, detail && " ", detail && h("span", { class: "muted" }, detail)));
 }
 
 /**
@@ -163,6 +210,8 @@ export function form({ body, action, submit, isDestructive }, cancel) {
   const error = h("p", { class: "alert", role: "alert", hidden: "" });
   const send = h("button", { class: isDestructive ? "primary danger" : "primary" }, action);
   const made = h("form", {}, ...body, error, h("div", { class: "row end" }, cancel, send));
+  // The browser cannot point at an invalid field that is folded away.
+  made.addEventListener("invalid", ({ target }) => target instanceof Element && target.closest("details")?.setAttribute("open", ""), true);
   made.addEventListener("submit", async (event) => {
     event.preventDefault();
     if (send.hasAttribute("aria-disabled")) return;
@@ -183,13 +232,14 @@ export function form({ body, action, submit, isDestructive }, cancel) {
 /**
  * Opens a form above the page. It closes when the form has succeeded.
  * @param {string} title
- * @param {Form} options
+ * @param {Form & {cancel?: string, isFinal?: boolean}} options `cancel` names the button that closes it; `isFinal` leaves that out.
  */
 export function dialog(title, options) {
   const opener = nameOf(document.activeElement);
   const made = h("dialog", { "aria-label": title });
   const submit = () => options.submit().then(() => made.close());
-  made.append(h("div", { class: "body" }, h("h2", {}, title), form({ ...options, submit }, button("Cancel", () => made.close()))));
+  const cancel = options.isFinal ? null : button(options.cancel ?? "Cancel", () => made.close());
+  made.append(h("div", { class: "body" }, h("h2", {}, title), form({ ...options, submit }, cancel)));
   made.addEventListener("close", () => {
     made.remove();
     refocus(opener);

@@ -1,7 +1,7 @@
 // The login page, and the return from the OIDC provider.
 
 import { call, setToken } from "./api.js";
-import { field, form, h, heading, input } from "./dom.js";
+import { button, copyable, field, form, h, heading, input } from "./dom.js";
 
 /** @typedef {import("./types").Page} Page */
 
@@ -57,10 +57,7 @@ export async function finishLogin() {
   sessionStorage.removeItem(PENDING);
   history.replaceState(null, "", `/${pending?.hash ?? ""}`);
   const port = /^cli\.(\d{1,5})\./.exec(state)?.[1];
-  if (port !== undefined && Number(port) !== 0) {
-    location.replace(`http://127.0.0.1:${port}/?${query}`);
-    return { title: "Logging in", content: [heading("Returning to your terminal")] };
-  }
+  if (port !== undefined && Number(port) !== 0) return terminalPage(port, query);
   if (port !== undefined && code !== null) return codePage(code);
   // Anyone can link here, with a code of their own or with any text.
   if (pending?.state !== state) throw new Error("this login was not started in this tab: log in again");
@@ -70,10 +67,23 @@ export async function finishLogin() {
 }
 
 /**
+ * Anyone can start a login that names a local port, and behind that port may be a `kubectl port-forward` to their pod.
+ * @param {string} port
+ * @param {URLSearchParams} query
+ * @returns {Page}
+ */
+function terminalPage(port, query) {
+  const question = h("p", {}, `Have you just run gatehouse login on this machine? It is waiting on port ${port}, and will be logged in as you.`);
+  const warning = h("p", { class: "alert warn" }, "If you came here through a link from somebody else, close this tab.");
+  const proceed = button("Log in the terminal", () => location.replace(`http://127.0.0.1:${port}/?${query}`), { class: "primary" });
+  return { title: "Log in the terminal", content: [h("div", { class: "panel padded stack narrow" }, heading("Log in the terminal"), question, warning, proceed)] };
+}
+
+/**
  * @param {string} code
  * @returns {Page}
  */
 function codePage(code) {
   const warning = h("p", { class: "alert warn" }, "Paste it only into a gatehouse login that you started yourself. Whoever gets it is logged in as you.");
-  return { title: "Your login code", content: [h("div", { class: "panel padded stack narrow" }, heading("Your login code"), h("pre", {}, code), warning)] };
+  return { title: "Your login code", content: [h("div", { class: "panel padded stack narrow" }, heading("Your login code"), h("div", { class: "command" }, copyable(code, h("pre", {}, code))), warning)] };
 }

@@ -1,9 +1,10 @@
-// Shows the page that the URL's fragment names: #/ACCOUNT, #/ACCOUNT/new or #/ACCOUNT/clusters/NAME.
+// Shows the page that the URL's fragment names: #/ACCOUNT, #/ACCOUNT/new, #/ACCOUNT/clusters/NAME, #/ACCOUNT/tokens or #/ACCOUNT/sessions.
 
+import { sessionsPage, tokensPage } from "./access.js";
 import { ApiError, call, isLoggedIn, pathOf, setToken } from "./api.js";
 import { clusterPage } from "./cluster.js";
 import { clustersPage } from "./clusters.js";
-import { button, h, heading, messageOf, select } from "./dom.js";
+import { button, dialog, h, heading, messageOf, select } from "./dom.js";
 import { finishLogin, loginPage } from "./login.js";
 import { orderPage } from "./order.js";
 import { find, setText } from "./text.js";
@@ -22,9 +23,26 @@ function showError(error) {
 }
 
 async function logOut() {
-  await call("DELETE", "/session").catch(() => null);
-  setToken(null);
-  show();
+  const forget = async () => {
+    setToken(null);
+    show();
+  };
+  const error = await call("DELETE", "/session").then(() => null, (it) => it);
+  if (error === null || !isLoggedIn()) return forget();
+  const advice = "Try again later. Or remove it from this browser now, and end it under Sessions when you next log in.";
+  const body = [h("p", { class: "alert" }, `${messageOf(error)}.`), h("p", {}, `Your session is still valid. ${advice}`)];
+  dialog("The logout failed", { body, action: "Remove it from this browser", submit: forget });
+}
+
+/**
+ * @param {import("./types").Membership} [account]
+ * @param {string} [kind] Of the current page.
+ */
+function showNavigation(account, kind) {
+  const pages = [["", "Clusters"], ...(account?.role === "admin" ? [["tokens", "API tokens"]] : []), ["sessions", "Sessions"]];
+  const current = pages.find((it) => it[0] === kind)?.[0] ?? "";
+  const links = pages.map(([page = "", text]) => h("a", { href: `#${pathOf(account?.name ?? "", page)}`, ...(page === current && { "aria-current": "page" }) }, text));
+  find("#navigation").replaceChildren(...(account ? links : []));
 }
 
 /**
@@ -45,6 +63,7 @@ function showUser(session, current) {
 async function choosePage(notice) {
   if (!isLoggedIn()) {
     find("#user").replaceChildren();
+    showNavigation();
     return loginPage(show, notice);
   }
   /** @type {import("./types").Session} */
@@ -52,7 +71,10 @@ async function choosePage(notice) {
   const [, wanted, kind, name] = location.hash.split("/").map(decodeURIComponent);
   const account = wanted ? session.accounts.find((it) => it.name === wanted) : session.accounts[0];
   showUser(session, account?.name ?? "");
+  showNavigation(account, kind);
   if (account === undefined) throw new ApiError(404, `you have no account named ${wanted}`);
+  if (kind === "tokens") return tokensPage(account);
+  if (kind === "sessions") return sessionsPage();
   if (kind === "new") return orderPage(account);
   return kind === "clusters" && name ? clusterPage(account, name) : clustersPage(account);
 }

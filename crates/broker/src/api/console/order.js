@@ -1,7 +1,7 @@
 // The order form.
 
 import { call, pathOf } from "./api.js";
-import { field, form, h, heading, input } from "./dom.js";
+import { choice, field, form, h, heading, input } from "./dom.js";
 import { parameterFields } from "./fields.js";
 
 /** The names of clusters and credentials. */
@@ -14,16 +14,16 @@ export const NAME_HINT = "Lower-case letters, digits and hyphens";
  */
 export async function orderPage(account) {
   /** @type {import("./types").Plans} */
-  const { plans, kubernetes } = await call("GET", "/plans");
+  const { plans, kubernetes, sizes } = await call("GET", "/plans");
   const name = input({ name: "name", ...NAME });
   const settings = h("div", { class: "stack" });
   const choices = plans.map((plan, index) => {
     const radio = h("input", { type: "radio", name: "plan", value: plan.name });
-    const fields = parameterFields(plan.create_schema, {}, []);
+    const fields = parameterFields(plan.create_schema, { sizes });
     radio.addEventListener("change", () => settings.replaceChildren(...fields.nodes));
     radio.checked = index === 0;
     if (index === 0) settings.append(...fields.nodes);
-    const node = h("label", { class: "choice" }, radio, h("span", {}, h("strong", {}, plan.name), " ", h("span", { class: "muted" }, plan.description)));
+    const node = choice(radio, plan.name, plan.description);
     return { radio, fields, node };
   });
   const submit = async () => {

@@ -10,13 +10,23 @@ export interface Schema {
   default?: unknown;
   minimum?: number;
   maximum?: number;
+  not?: Schema;
   properties?: Record<string, Schema>;
 }
 export type Parameters = Record<string, unknown>;
 export interface Plan { name: string; description: string; create_schema: Schema; update_schema: Schema }
-export interface Plans { kubernetes: string; plans: Plan[] }
+export interface HostSize { name: string; cpus: number; memory_bytes: number }
+export interface Plans { kubernetes: string; plans: Plan[]; sizes: HostSize[] }
 
-export interface Operation { state: "in progress" | "succeeded" | "failed"; description: string; started: string }
+export interface Operation {
+  state: "in progress" | "succeeded" | "failed";
+  description: string;
+  started: string;
+  request?: string;
+  requested_by?: string;
+  failure?: { cause: string };
+  cancellable?: boolean;
+}
 export interface Summary {
   name: string;
   id: string;
@@ -39,16 +49,31 @@ export interface Cluster extends Summary {
   apps: string;
   parameters: Parameters;
   checked: string | null;
-  nodes: { name: string; role: string; state: string }[];
+  nodes: { name: string; role: string; state: string; usage: ResourceUsage | null }[];
+  applications: Applications | null;
   domains: Domain[];
   backups: string[];
   history: Operation[];
   undelete_seconds: number;
 }
 
+export interface ResourceUsage { cpus: number; cpu_percent: number; memory_bytes: number; memory_used_bytes: number; disk_bytes: number; disk_used_bytes: number }
+export interface Applications {
+  urls: string[];
+  ports: { service: string; address: string }[];
+  unready: { kind: string; namespace: string; name: string; ready: number; wanted: number; pod: string | null; reason: string | null; events: string[] }[];
+  volumes: { claim: string; used_bytes: number; capacity_bytes: number }[];
+  truncated: boolean;
+}
+export interface LoggedRequest { time: string; client: string; method: string; host: string; path: string; status: number; reason: string | null; explanation: string | null }
+export interface AccessLog { requests: LoggedRequest[]; partial: boolean; hosts: { host: string; requests: number; client_errors: number; server_errors: number }[] }
+
+export interface ApiToken { name: string; role: string; clusters: string[] | null; created_by: string; expires: string; expired: boolean; last_used: string | null }
+export interface ListedSession { id: string; current: boolean; started: string | null; address: string | null; user_agent: string | null; expires: string }
+
 export interface RestorePoint { time: string; bytes: number; names: string[]; undo: boolean; unreadable: boolean; captured_with: string[] }
 export interface Volume { claim: string; node: string | null; restore_points: RestorePoint[] }
-export interface Credential { name: string; role: string; namespace: string | null; state: string; created_by: string | null; expires: string | null }
+export interface Credential { name: string; role: string; namespace: string | null; state: string; created_by: string | null; downloaded_by: string[]; expires: string | null }
 export interface Token { server: string; certificate_authority_data: string | null }
 
 export interface Point {
