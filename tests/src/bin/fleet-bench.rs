@@ -16,12 +16,16 @@ const CLUSTERS_PER_TENANT: usize = 5;
 const POLLERS: u32 = 4;
 const POLL_EVERY: Duration = Duration::from_millis(20);
 const LISTS: usize = 500;
+const USERS: u32 = 1000;
+/// All of them renew within ten seconds, where kubectl does so every eight minutes.
+const TOKEN_EVERY: Duration = Duration::from_millis(10);
 const MIN_SWEEPS: usize = 3;
 const MIN_DURATION: Duration = Duration::from_secs(10);
 
 fn main() -> Result<()> {
     // Every cluster is always due, so one sweep follows another.
     let broker = Broker::start(json!({"maintenance": {"check_every": "1ms"}}));
+    broker.offer_releases(&[("1.32.0", "with-tokens")]);
     println!(
         "| Clusters | Polls | p50 | p99 | Maximum | Sweeps | Sweep, median (range) | Per cluster | Memory |\n\
          |---|---|---|---|---|---|---|---|---|"
@@ -53,6 +57,7 @@ fn main() -> Result<()> {
         );
     }
     list(&broker);
+    tokens(&broker);
     Ok(())
 }
 
@@ -84,6 +89,36 @@ fn list(broker: &Broker) {
         let [p50, p99, most] = [50, 99, 100].map(|it| times[((LISTS - 1) * it).div_ceil(100)]);
         println!("| {listed} | {LISTS} | {p50:.1} ms | {p99:.1} ms | {most:.1} ms |");
     }
+}
+
+/// Tokens for kubectl during the sweeps. A latency counts from the time at which its request was due.
+fn tokens(broker: &Broker) {
+    // An account's password has at most 200 sessions, so each is used five times.
+    let sessions = Vec::from_iter((0..200).map(|_| broker.log_in("platform")));
+    let start = Instant::now();
+    let time = |user: u32| {
+        let due = start + TOKEN_EVERY * user;
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+        let session = &sessions[user as usize % sessions.len()];
+        let path = format!("accounts/platform/clusters/{user}/token");
+        session.call("POST", &path, &Value::Null).expect(200);
+        due.elapsed().as_secs_f64() * 1e3
+    };
+    let mut times: Vec<f64> = thread::scope(|scope| {
+        let spawn = |first| {
+            scope.spawn(move || Vec::from_iter((first..USERS).step_by(POLLERS as usize).map(time)))
+        };
+        let threads = Vec::from_iter((0..POLLERS).map(spawn));
+        threads
+            .into_iter()
+            .flat_map(|it| it.join().expect("every token is issued"))
+            .collect()
+    });
+    times.sort_by(f64::total_cmp);
+    let [p50, p99, most] = [50, 99, 100].map(|it| times[((times.len() - 1) * it).div_ceil(100)]);
+    let jobs = broker.world.state().count(Verb::Grant, "");
+    println!("\n| Tokens | Jobs on a master | p50 | p99 | Maximum |\n|---|---|---|---|---|");
+    println!("| {USERS} | {jobs} | {p50:.1} ms | {p99:.1} ms | {most:.1} ms |");
 }
 
 fn create(broker: &Broker, numbers: std::ops::Range<usize>) {

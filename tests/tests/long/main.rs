@@ -53,6 +53,7 @@ mod status_page;
 mod storm;
 mod takeover;
 mod tenant_pages;
+mod tenant_week;
 mod tutorial;
 mod walkthrough;
 

@@ -146,7 +146,9 @@ impl Day {
         let user = self.shops[ACME].owner.at_new_home("acme-home")?;
         let account = self.platform.tenant_at("acme", &self.office);
         account.log_in(&user, self.platform.router_address())?;
-        let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; gatehouse logout";
+        let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; \
+            gatehouse logs acme --json | grep -c /api/; gatehouse history acme | grep max_data_loss; gatehouse session end --others; \
+            gatehouse api-token create day --role viewer | gatehouse login --token-stdin; kubectl get pods; gatehouse logout";
         user.shell(script).succeed().map(drop)
     }
 
