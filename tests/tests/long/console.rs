@@ -146,8 +146,11 @@ fn a_person_can_log_out_while_the_provider_is_down() {
 
 #[test]
 fn a_person_manages_api_tokens_and_sessions_and_learns_of_a_failed_logout() {
-    let (broker, provider, mut tab) = start();
-    tab.log_in_as("ann");
+    let (broker, _provider, mut tab) = start();
+    tab.press("Use an account's password");
+    tab.fill("account", "acme");
+    tab.fill("password", PASSWORD);
+    tab.press("Log in");
     tab.shows("h2", "No clusters yet");
     tab.press("API tokens");
     tab.press("Create token");
@@ -170,7 +173,7 @@ fn a_person_manages_api_tokens_and_sessions_and_learns_of_a_failed_logout() {
     tab.confirm("Revoke");
     pipeline.call("GET", "session", &json!(null)).expect(401);
 
-    let elsewhere = broker.log_in_at(&provider, "ann");
+    let elsewhere = broker.log_in("acme");
     tab.shows("main", "No API tokens yet");
     tab.press("Sessions");
     tab.shows("td", "This session");
