@@ -214,7 +214,7 @@ fn packets(random: &mut Random, policy: &Policy) -> Vec<(Case, Shape)> {
             Some(_) if packet.source.is_ipv4() => random.pick(&Shape::V4),
             Some(_) => random.pick(&Shape::V6),
         };
-        // See the limitation in docs/operator/nodeguard.md.
+        // See the limitation in docs/design/nodeguard-rules.md.
         let is_anycast = matches!(packet.destination, IpAddr::V6(it) if it.to_bits() as u64 == 0);
         // Link-local destinations of other hosts are tested on the ruleset only.
         let is_skipped = way.by_loopback

@@ -193,7 +193,7 @@ fn the_provisioners_package_has_the_binaries_of_a_bundle_and_no_other_service() 
     host.shutdown().unwrap();
 }
 
-/// Configures a broker from the package's examples, as docs/operator/broker/broker.md does. The router's `init` supplies a certificate.
+/// Configures a broker from the package's examples, as docs/operator/standalone/broker.md does. The router's `init` supplies a certificate.
 const BROKER_SETUP: &str = "\
     router init broker.example.org 127.0.0.1:8000 --config /etc/gatehouse/router.yaml
     cd /etc/gatehouse

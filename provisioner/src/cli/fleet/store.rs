@@ -138,7 +138,7 @@ async fn accept(config: &BrokerConfig, dry_run: bool, yes: bool) -> Result<u8> {
     }
     recovery.accept(&corrections).await?;
     output::print(
-        "Accepted the store and paused the fleet. Start the broker, and follow \"After accepting\" in docs/operator/broker/broker-store.md.\n",
+        "Accepted the store and paused the fleet. Start the broker, and follow \"After accepting\" in docs/operator/standalone/broker.md.\n",
     )?;
     Ok(OK)
 }

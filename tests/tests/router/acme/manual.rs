@@ -1,4 +1,4 @@
-//! "Try it with Pebble" of `docs/operator/router/acme.md`, as it is typed, in an empty directory.
+//! "Try it with Pebble" of `docs/operator/standalone/router.md`, as it is typed, in an empty directory.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use harness::tool::Tool;
 
 #[test]
 fn three_lines_of_configuration_get_a_certificate() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operator/router/acme.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operator/standalone/router.md");
     let page = fs::read_to_string(page).unwrap();
     let (_, section) = page.split_once("\n## Try it with Pebble\n").unwrap();
     let section = section.split("\n## ").next().unwrap();
