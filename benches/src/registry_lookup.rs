@@ -21,7 +21,7 @@ use crate::process::Cores;
 
 pub(crate) use self::memory::RegistryMemory;
 pub(crate) use self::record::Record;
-pub(crate) use self::report::{method, tables, verdict};
+pub(crate) use self::report::{method, tables};
 
 /// Routes per table.
 const SIZES: [u32; 6] = [10, 100, 1_000, 10_000, 100_000, 1_000_000];

@@ -1,4 +1,4 @@
-//! router.md: what was measured, how, and what it means for the targets.
+//! router.md, and the tables for the terminal.
 
 use std::fmt::{self, Write};
 
@@ -12,11 +12,19 @@ use crate::neighbour::{self, steady::CONNECTIONS};
 use crate::network::{LONG_LINE, SLOW_LINE};
 use crate::record::Record;
 use crate::row::{RESTART_ROUNDS, Unit};
-use crate::summary::{RowSummary, Verdict};
+use crate::summary::RowSummary;
 use crate::tenants::TENANTS;
 use crate::window::{ACTIVE_AT_A_TIME, BUSY_RATE, LATENCY_RATE};
 
-/// The whole document.
+/// The peers, in the order of the page's columns.
+const PEERS: [Contender; 4] = [
+    Contender::Nginx,
+    Contender::Haproxy,
+    Contender::Pingora,
+    Contender::Caddy,
+];
+
+/// The page for docs/results.
 pub(crate) fn document(record: &Record) -> String {
     let heading = heading("Router benchmark", record.settings.rounds, &record.machine);
     render(
@@ -26,8 +34,6 @@ pub(crate) fn document(record: &Record) -> String {
             write_summary,
             write_neighbour,
             write_method,
-            |text, _| writeln!(text, "\n## All contenders\n"),
-            write_rows,
             write_discarded,
         ],
     )
@@ -56,39 +62,29 @@ fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "\
-The router behind its node guard, beside NGINX, HAProxy, Caddy and a proxy built on pingora behind an equivalent
-nftables firewall. Lower is better. The ratio is the
-router's cost divided by the best peer's: the median of all rounds, and its 95 % confidence interval.
-A target is met or missed only if the whole interval is on one side of it.
-[The profile](router-profile.md) explains the rows that miss their target.
+The router runs behind its node guard, beside NGINX, HAProxy, Caddy and a proxy built on pingora behind an equivalent nftables
+firewall. Each figure is the median of all rounds, and lower is better. The ratio is the router's cost divided by that of the best
+peer, with its 95 % confidence interval. If that interval includes 1, the run shows no difference.
 
-| Measurement | Router | Best peer | Ratio | Target |
-|---|---|---|---|---|"
+| Measurement | Unit | Router | NGINX | HAProxy | pingora | Caddy | Ratio to the best peer |
+|---|---|---|---|---|---|---|---|"
     )?;
     for summary in &summaries {
-        let Some((peer, ratio)) = summary.best_peer else {
+        let Some((_, ratio)) = summary.best_peer else {
             continue;
         };
         let cost = |contender| {
             let line = summary.lines.iter().find(|it| it.contender == contender);
-            let median = line.expect("both have a ratio").cost.median;
-            format!("{median:.1} {}", summary.row.unit().label())
-        };
-        let verdict = match summary.verdict() {
-            Some(Verdict::Met) => "met",
-            Some(Verdict::Missed) => "**missed**",
-            Some(Verdict::Inconclusive) => "inconclusive",
-            None => "too few rounds",
+            line.map_or_else(String::new, |it| format!("{:.1}", it.cost.median))
         };
         writeln!(
             text,
-            "| {} | {} | {} ({}) | {} | {}: {verdict} |",
+            "| {} | {} | {} | {} | {} |",
             summary.row.title(),
+            summary.row.unit().label(),
             cost(Contender::Router),
-            cost(peer),
-            peer.name(),
+            PEERS.map(cost).join(" | "),
             ratio.shown(2),
-            summary.row.target(),
         )?;
     }
     writeln!(text)
@@ -137,7 +133,7 @@ fn write_row(text: &mut String, summary: &RowSummary) -> fmt::Result {
 
 fn write_discarded(text: &mut String, record: &Record) -> fmt::Result {
     if record.discarded.is_empty() {
-        return writeln!(text, "No window was discarded.\n");
+        return writeln!(text, "No window was discarded.");
     }
     writeln!(text, "Windows discarded because of an error:\n")?;
     for discarded in &record.discarded {
@@ -180,7 +176,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "
-`./x bench router --rounds {rounds} --seconds {seconds}` writes this page. Raw numbers and the configurations are in `target/results`.
+`./x bench router --rounds {rounds} --seconds {seconds}` writes this page, and prints each figure's range. The raw numbers and the configurations are in `target/results`.
 
 - Each contender has one thread, pinned to core {core}. Client and backend share core {rig}. There are
   {rounds} rounds; in each, every contender gets the same load in turn, and the order rotates. The memory
@@ -195,9 +191,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   counts only if every request succeeded with the expected status. A warm-up is not counted.
 - The interval is the sign test's: two of the rounds' ratios, chosen by rank. It assumes independent rounds
   but no distribution, and says nothing about other machines.
-- System calls are counted with `perf stat` over all threads, in one more window that is not timed.
-- CPU is the user and kernel time of the contender's processes, divided by requests. Requests per
-  second are for information: the client's core is often the bottleneck.
+- CPU is the user and kernel time of the contender's processes, divided by requests. Every contender sets the same forwarding headers.
 - HTTP/1.1 rows use 32 connections. HTTP/2 and HTTP/3 rows use 16, with 16 streams each for 1 KiB and 4 for
   64 KiB. The backend is NGINX, serving from memory over keep-alive connections.
 - TLS on both sides is the path to a cluster's ingress: HTTP/1.1 over kept-alive TLS 1.3 connections, with both
@@ -224,38 +218,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   buffering; for HAProxy splice in passthrough, and its default buffers, since larger ones cost it more.
   NGINX sends QUIC packets in batches (GSO), as HAProxy and Caddy do by default. Caddy is conda-forge's, with `GOGC=400`, and takes part only in
   the rows of HTTP/3. The pingora proxy has no HTTP/3, passthrough or access log.\n"
-    )?;
-    writeln!(text, "Every contender sets the same forwarding headers:\n")?;
-    writeln!(text, "| | Headers at the backend |\n|---|---|")?;
-    for participant in &record.contenders {
-        let fields = participant
-            .forwarded
-            .iter()
-            .map(|field| format!("`{field}`"));
-        let fields = fields.collect::<Vec<_>>().join("<br>");
-        writeln!(text, "| {} | {fields} |", participant.contender.name())?;
-    }
-    writeln!(text, "\nNegotiated TLS parameters:\n")?;
-    writeln!(
-        text,
-        "| | Version | Cipher | Group | Session tickets |\n|---|---|---|---|---|"
-    )?;
-    for participant in &record.contenders {
-        let name = participant.contender.name();
-        for tls in &participant.tls {
-            let tickets = if tls.version == "TLSv1_3" {
-                tls.tickets.to_string()
-            } else {
-                String::new()
-            };
-            writeln!(
-                text,
-                "| {name} | {} | {} | {} | {tickets} |",
-                tls.version, tls.cipher, tls.group
-            )?;
-        }
-    }
-    Ok(())
+    )
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ fn a_row_shows_cost_rate_share_and_ratio() {
         window(Row::H2, 6, Contender::Nginx, 900),
         window(Row::H1, 6, Contender::Nginx, 425),
     ];
-    let text = document(&record);
+    let text = tables(&record);
     let expected =
         "| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % | 4.25 | 0.700 (0.500 to 0.900) | 6 |";
     assert!(text.contains(expected), "{text}");
@@ -98,12 +98,10 @@ fn a_row_shows_cost_rate_share_and_ratio() {
 }
 
 #[test]
-fn the_best_peer_is_the_one_that_costs_least_and_decides() {
+fn the_best_peer_is_the_one_that_costs_least() {
     let text = document(&three(Row::H1));
     assert!(
-        text.contains(
-            "1 KiB | 14.0 µs | 11.5 µs (haproxy) | 1.50 (1.00 to 2.00) | 0.75: **missed** |"
-        ),
+        text.contains("1 KiB | µs | 14.0 | 20.0 | 11.5 |  |  | 1.50 (1.00 to 2.00) |"),
         "{text}"
     );
     let mut record = three(Row::H1);
@@ -112,50 +110,29 @@ fn the_best_peer_is_the_one_that_costs_least_and_decides() {
         .retain(|window| window.contender != Contender::Haproxy);
     let text = document(&record);
     assert!(
-        text.contains("| 20.0 µs (nginx) | 0.70 (0.50 to 0.90) | 0.75: inconclusive |"),
+        text.contains("| 14.0 | 20.0 |  |  |  | 0.70 (0.50 to 0.90) |"),
         "{text}"
     );
 }
 
 #[test]
-fn a_missing_window_leaves_the_verdict_open() {
-    let mut record = three(Row::H1);
-    record
-        .windows
-        .retain(|window| window.contender != Contender::Nginx || window.round < 4);
-    let text = document(&record);
-    let expected = "| 1.50 (1.00 to 2.00) | 0.75: too few rounds |";
-    assert!(text.contains(expected), "{text}");
-}
-
-#[test]
-fn each_row_has_its_target_and_a_baseline_is_no_peer() {
-    for (row, router, expected) in [
-        (Row::MtlsH1, 6_500, "0.65: met"),
-        (Row::Tenants, 7_600, "0.75: **missed**"),
-        (Row::Handshake, 8_100, "0.80: **missed**"),
-        (Row::Redirect, 9_900, "below 1.00: met"),
-        (Row::Passthrough, 10_000, "below 1.00: **missed**"),
-        (Row::Latency, 10_000, "1.00: met"),
-        (Row::Idle, 10_000, "1.00: met"),
-        (Row::Memory, 10_000, "1.00: met"),
-        (Row::MtlsMemory, 10_100, "1.00: **missed**"),
-    ] {
-        let costs = [
-            (Contender::Router, router),
-            (Contender::Baseline, router / 2),
-            (Contender::Nginx, 10_000),
-        ];
-        let round = |round| costs.map(|(contender, used)| window(row, round, contender, used));
-        let text = document(&record((0..6).flat_map(round).collect()));
-        assert!(text.contains(&format!("| {expected} |")), "{text}");
-        assert!(text.contains("| 2.000 (2.000 to 2.000) |"), "{text}");
-    }
+fn a_baseline_is_no_peer() {
+    let costs = [
+        (Contender::Router, 6_500),
+        (Contender::Baseline, 3_250),
+        (Contender::Nginx, 10_000),
+    ];
+    let round = |round| costs.map(|(contender, used)| window(Row::H1, round, contender, used));
+    let record = record((0..6).flat_map(round).collect());
+    let (page, tables) = (document(&record), tables(&record));
+    assert!(page.contains("| 0.65 (0.65 to 0.65) |"), "{page}");
+    assert!(tables.contains("| 2.000 (2.000 to 2.000) |"), "{tables}");
 }
 
 #[test]
 fn rows_that_were_not_run_are_absent() {
-    let text = document(&three(Row::H2));
+    let record = three(Row::H2);
+    let text = document(&record) + &tables(&record);
     assert!(text.contains("### h2:"), "{text}");
     for row in Row::ALL.into_iter().filter(|row| *row != Row::H2) {
         assert!(!text.contains(&format!("### {}:", row.name())), "{text}");
@@ -164,13 +141,13 @@ fn rows_that_were_not_run_are_absent() {
 }
 
 #[test]
-fn without_the_router_there_is_no_verdict() {
+fn without_the_router_there_is_no_ratio() {
     let mut record = three(Row::H1);
     record
         .windows
         .retain(|window| window.contender != Contender::Router);
-    let text = document(&record);
-    assert!(!text.contains("Best peer"), "{text}");
+    let text = document(&record) + &tables(&record);
+    assert!(!text.contains("Ratio to the best peer"), "{text}");
     assert!(
         text.contains("| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % |  |  | 6 |"),
         "{text}"
@@ -180,7 +157,7 @@ fn without_the_router_there_is_no_verdict() {
 #[test]
 fn memory_is_shown_in_kib_per_connection() {
     let used = 100 * 12 * 1024;
-    let text = document(&record(vec![window(Row::Idle, 0, Contender::Nginx, used)]));
+    let text = tables(&record(vec![window(Row::Idle, 0, Contender::Nginx, used)]));
     assert!(
         text.contains("| nginx | 12.00 (12.00 to 12.00) |  | 1 |"),
         "{text}"

@@ -1,7 +1,5 @@
 //! What is measured.
 
-use std::fmt;
-
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
@@ -81,31 +79,6 @@ pub(crate) enum Unit {
     Elapsed,
     /// Bytes, shown in MiB.
     Bytes,
-}
-
-/// What the router may use, as a multiple of the best peer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Goal {
-    AtMost(f64),
-    Below(f64),
-}
-
-impl Goal {
-    pub(crate) fn allows(self, ratio: f64) -> bool {
-        match self {
-            Goal::AtMost(limit) => ratio <= limit,
-            Goal::Below(limit) => ratio < limit,
-        }
-    }
-}
-
-impl fmt::Display for Goal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Goal::AtMost(limit) => write!(f, "{limit:.2}"),
-            Goal::Below(limit) => write!(f, "below {limit:.2}"),
-        }
-    }
 }
 
 impl Row {
@@ -197,26 +170,6 @@ impl Row {
             Row::Memory => "Peak memory under load",
             Row::Idle => "Memory per idle TLS connection",
             Row::NoisyNeighbour => "Tenant B at a fixed rate beside tenant A",
-        }
-    }
-
-    pub(crate) fn target(self) -> Goal {
-        match (self, self.unit()) {
-            // The kernel's share alone is near or above 0.75.
-            (Row::Redirect | Row::Passthrough, _) => Goal::Below(1.0),
-            (Row::MtlsH1, _) => Goal::AtMost(0.65),
-            (Row::MtlsH2, _) => Goal::AtMost(0.6),
-            (Row::MtlsBodyH1 | Row::MtlsBodyH2 | Row::Active, _) => Goal::AtMost(0.7),
-            (
-                Row::MtlsH3
-                | Row::MtlsBodyH3
-                | Row::Handshake
-                | Row::HandshakeTls12
-                | Row::HandshakeQuic,
-                _,
-            ) => Goal::AtMost(0.8),
-            (_, Unit::CpuPerRequest) => Goal::AtMost(0.75),
-            _ => Goal::AtMost(1.0),
         }
     }
 

@@ -1,4 +1,4 @@
-//! From windows to medians, ratios and a verdict.
+//! From windows to medians and ratios.
 
 use harness::bench::statistics::{Spread, paired_ratios};
 
@@ -6,14 +6,6 @@ use crate::contender::Contender;
 use crate::interval::Estimate;
 use crate::record::{Record, Window};
 use crate::row::{Row, Unit};
-
-/// Where a ratio's confidence interval lies relative to its target.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Verdict {
-    Met,
-    Missed,
-    Inconclusive,
-}
 
 /// One row of the bench; only rows that were run have one.
 #[derive(Debug, PartialEq)]
@@ -55,20 +47,6 @@ impl RowSummary {
             .into_iter()
             .filter_map(|row| RowSummary::of_row(record, row))
             .collect()
-    }
-
-    /// `None` unless the ratio to every peer has an interval.
-    pub(crate) fn verdict(&self) -> Option<Verdict> {
-        for peer in self.lines.iter().filter(|it| it.contender.is_peer()) {
-            peer.router_ratio?.interval?;
-        }
-        let (low, high) = self.best_peer?.1.interval?;
-        let target = self.row.target();
-        Some(match (target.allows(low), target.allows(high)) {
-            (_, true) => Verdict::Met,
-            (true, false) => Verdict::Inconclusive,
-            (false, false) => Verdict::Missed,
-        })
     }
 
     fn of_row(record: &Record, row: Row) -> Option<Self> {

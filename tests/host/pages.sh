@@ -57,26 +57,47 @@ isolated ports. A case passes if the packet is delivered where it should be, or 
 guard `off`, it drops nothing. The BPF-only modes (`tcx`, `xdp`) run only the cases that BPF can decide: it cannot see Service
 redirects or check the reverse path.
 TEXT
-        section 'Mutation test: rules' nodeguard-rules <<'TEXT'
-Each rule of the compiled rulesets is removed in turn, on all nodes. The table shows the first case that fails.
-TEXT
-        section 'Mutation test: rule conditions' nodeguard-conditions <<'TEXT'
-Each condition of a rule is removed in turn. Where no case fails, the condition is an optimization: a later chain repeats the check.
-TEXT
-        printf '\nRemoving any one of the %s set elements or %s BPF table entries also makes at least one case fail.\n' \
-            "$(tail -n +3 "$found/nodeguard-elements.md" | wc -l)" "$(tail -n +3 "$found/nodeguard-tables.md" | wc -l)"
-        section 'Floods' nodeguard-floods <<'TEXT'
-An untrusted source floods isolated TCP and UDP ports over IPv4 and IPv6 while the guard is changed. An independent nftables chain counts
-leaked packets. A peer echoes data at the same time. In the scenarios `injected faults` and `link down and up`, a third of the frames go
-to an address that the node holds only briefly.
-TEXT
-        section 'Boots' nodeguard-boot <<'TEXT'
-On a host with systemd, the floods start before its network is up. A separate nftables table on the host counts leaked packets, and the
-untrusted source counts the replies that it receives.
+        cat <<TEXT
+
+## Mutation tests
+
+To test the matrix itself, each part of the compiled rulesets is removed in turn, on all nodes. A removal is detected if a case then fails.
+The undetected removals are those of shortcuts, whose check another rule repeats.
+
+| removed | removals | detected |
+|---|---|---|
+$(mutation_totals 'A rule' nodeguard-rules)
+$(mutation_totals 'A condition of a rule' nodeguard-conditions)
+$(mutation_totals 'An element of a set' nodeguard-elements)
+$(mutation_totals 'An entry of a BPF table' nodeguard-tables)
+
+## Floods and boots
+
+An untrusted source floods isolated TCP and UDP ports over IPv4 and IPv6, and an independent nftables chain counts the packets that leak.
+In the first group, the guard is upgraded, restarted, killed and given new policies meanwhile. In the second, the floods start before the
+network of a host with systemd is up, also after a power loss and with corrupt files.
+
+| group | cases | frames | leaked |
+|---|---|---|---|
+$(flood_totals 'Changes of a running guard' nodeguard-floods 4 7)
+$(flood_totals 'Boots' nodeguard-boot 3 6)
 TEXT
     } >docs/results/nodeguard.md
 }
 
+# mutation_totals TITLE NAME: one row that sums up a table whose second column is the first failing case, or `none`.
+mutation_totals() {
+    awk -F ' *[|] *' -v title="$1" 'NR > 2 && $3 != "none" { detected++ }
+        END { printf "| %s | %d | %d |\n", title, NR - 2, detected }' "$found/$2.md"
+}
+
+# flood_totals TITLE NAME FRAMES LEAKED: one row that sums up those two fields of a table.
+flood_totals() {
+    awk -F '|' -v title="$1" -v frames="$3" -v leaked="$4" 'NR > 2 { all += $frames; leaks += $leaked }
+        END { printf "| %s | %d | %d | %d |\n", title, NR - 2, all, leaks }' "$found/$2.md"
+}
+
+# A report for whoever ran the drills, which is not part of the manual.
 registry_drills_page() {
     set -- edge-clients-move registry-drills registry-stolen registry-stolen-load registry-storm registry-storm-load \
         registry-tickets
@@ -128,9 +149,9 @@ rotation by deleting the etcd key that would otherwise expire.
 TEXT
         section 'Router failover' edge-clients-move <<'TEXT'
 GETs only. With a virtual IP, a client has one address and retries until it gets a response.
-[High availability](../operator/router/high-availability.md) compares the options.
 TEXT
-    } >docs/results/registry-drills.md
+    } >"$found/report.md"
+    say "the report is in $found/report.md"
 }
 
 # client_totals TITLE NAME: one row that sums up a table with the columns of `Count::HEAD` (tests/src/clients/crowd.rs).
@@ -146,19 +167,17 @@ provisioner_page() {
     { printf '| fault | recovery |\n|---|---|\n'
         cat "$found"/provisioner-mishap-*.md; } >"$found/provisioner-mishaps.md"
     counted provisioner-changes provisioner-mishaps provisioner-kubeadm provisioner-kubeadm-current || return
-    cp "$found"/provisioner-kubeadm*.svg docs/results/ || return
-    { printf '| Kubernetes | operation | nodes ready | finished | kubeadm | nodes ready / kubeadm | finished / kubeadm |\n|---|---|---|---|---|---|---|\n'
-        cat "$found/provisioner-kubeadm.md" "$found/provisioner-kubeadm-current.md"; } >"$found/provisioner-beside.md"
+    cp "$found/provisioner-kubeadm-current.svg" docs/results/ || return
+    kubeadm_page >docs/results/provisioner.md
     {
-        printf '# Provisioner drills and timings\n\n## Summary\n\n'
+        printf '# Provisioner drills\n\n## Summary\n\n'
         provisioner_summary
         printf '\n## Method\n'
         written_by 'test drills'
         cat <<'TEXT'
 
 Hosts are Debian systems with systemd and sshd, in namespaces on one machine. etcd, containerd and Kubernetes are real; flannel and the
-ingress controller are test doubles. Only the comparison with kubeadm requires an idle machine; other durations can include
-background load, such as builds.
+ingress controller are test doubles. Durations can include background load, such as builds.
 TEXT
         section 'Operations under load' provisioner-changes <<'TEXT'
 During each operation, a client loops over a GET and a POST through the router, and a write to the Kubernetes API. POSTs are not
@@ -170,23 +189,43 @@ TEXT
 The faults are injected in sequence into a cluster that starts with three masters and a worker. The drill checks that the provisioner
 reports the cause, and that after recovery the cluster is healthy and has kept its data.
 TEXT
-        section 'Comparison with kubeadm' provisioner-beside <<TEXT
-Measured at commit $(git rev-parse --short HEAD). Both tools start from bare hosts and install the same binaries on the same machine, one after
-the other: with Docker for Kubernetes 1.20, and containerd for the current version. Values are medians of five runs, with the range
-of the ratios in parentheses. A ratio below 1 means that the provisioner is faster.
-
-kubeadm is finished when all nodes are ready. By that point, \`provisioner apply\` has also set up etcd encryption, etcd authentication and
-the node guards. It then installs DNS, the ingress controller and routes, and checks all hosts again. The rerun compares \`apply\` with
-\`kubeadm upgrade apply\` to the same version.
-
-A script (\`tests/src/cluster/kubeadm.sh\`) prepares kubeadm's hosts in parallel and uses host routes as the pod network. It does not wait
-for kube-proxy, whose pod Docker cannot start on a machine without \`CAP_SYS_RESOURCE\`. Timelines of the last run:
-[Kubernetes 1.20](provisioner-kubeadm.svg), [current Kubernetes](provisioner-kubeadm-current.svg).
-TEXT
-    } >docs/results/provisioner.md
+        printf '\n## Comparison with kubeadm on Kubernetes 1.20 with Docker\n\n'
+        kubeadm_table provisioner-kubeadm
+    } >"$found/report.md"
+    say "the report of the drills is in $found/report.md"
 }
 
-# Totals of the operations under load, and the comparison on the current Kubernetes.
+kubeadm_page() {
+    cat <<'TEXT'
+# Creating a cluster, beside kubeadm
+
+The provisioner and kubeadm start from bare hosts, and install the same binaries on the same machine, one after the other. Values are
+medians of five runs, with the range of the ratios in parentheses. A ratio below 1 means that the provisioner is faster.
+
+TEXT
+    kubeadm_table provisioner-kubeadm-current
+    cat <<'TEXT'
+
+kubeadm is finished when all nodes are ready. By that point, `provisioner apply` has also set up etcd encryption, etcd authentication and
+the node guards. It then installs DNS, the ingress controller and routes, and checks all hosts again. The rerun compares `apply` with
+`kubeadm upgrade apply` to the same version. The [timeline](provisioner-kubeadm-current.svg) shows one run.
+
+## Method
+
+Hosts are Debian systems with systemd and sshd, in namespaces on one machine. etcd, containerd and Kubernetes are real; flannel and the
+ingress controller are test doubles. A script (`tests/src/cluster/kubeadm.sh`) prepares kubeadm's hosts in parallel, uses host routes as
+the pod network, and does not wait for kube-proxy.
+TEXT
+    written_by 'test drills'
+}
+
+# kubeadm_table NAME
+kubeadm_table() {
+    printf '| Kubernetes | operation | nodes ready | finished | kubeadm | nodes ready / kubeadm | finished / kubeadm |\n|---|---|---|---|---|---|---|\n'
+    cat "$found/$1.md"
+}
+
+# Totals of the operations under load.
 provisioner_summary() {
     printf '| measurement | result |\n|---|---|\n'
     awk -F '|' '
@@ -196,8 +235,6 @@ provisioner_summary() {
             printf "| acknowledged API writes that were lost | %d of %d |\n", lost, writes
             printf "| longest gap between API writes | %.1f s |\n", gap
         }' "$found/provisioner-changes.md"
-    awk -F ' *[|] *' '{ printf "| %s (Kubernetes %s) | nodes ready in %s, finished in %s; kubeadm: %s |\n", $3, $2, $4, $5, $6 }' \
-        "$found/provisioner-kubeadm-current.md"
 }
 
 # section TITLE NAME: a part of the page: what is read, then the part's file among the results.

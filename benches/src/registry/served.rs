@@ -81,7 +81,7 @@ pub(crate) fn requests(
 }
 
 /// What a load is called.
-pub(crate) fn name(load: Load) -> &'static str {
+fn name(load: Load) -> &'static str {
     match load {
         Load::H1 => Row::H1.name(),
         Load::H2 => Row::H2.name(),

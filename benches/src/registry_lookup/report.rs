@@ -1,13 +1,10 @@
-//! The part of registry.md on lookups: what was measured, how, and what it means for the target.
+//! The tables on lookups, and their method.
 
 use std::fmt::{self, Write};
 
-use harness::bench::statistics::{Spread, paired_ratios};
+use harness::bench::statistics::Spread;
 
 use super::record::{Measured, Record};
-
-/// The largest table may cost so much more than the smallest, for the same hosts.
-const TARGET: f64 = 1.20;
 
 /// A column of the table of lookups and changes.
 struct Column {
@@ -69,20 +66,6 @@ pub(crate) fn method(record: &Record) -> String {
 ",
         record.settings.core, record.settings.rounds
     )
-}
-
-/// The largest table's cost as a multiple of the smallest's for the same hosts, and whether that is
-/// within the target; with the two sizes.
-pub(crate) fn verdict(record: &Record) -> Option<(u32, u32, Spread, bool)> {
-    let sizes = &record.settings.sizes;
-    let (&least, &most) = (sizes.first()?, sizes.last()?);
-    let series = |size| -> Vec<(u32, f64)> {
-        of_size(record, size)
-            .map(|it| (it.round, it.same_hosts))
-            .collect()
-    };
-    let ratio = Spread::of(paired_ratios(&series(most), &series(least)))?;
-    Some((least, most, ratio, ratio.median <= TARGET))
 }
 
 fn write_tables(text: &mut String, record: &Record) -> fmt::Result {
@@ -154,14 +137,6 @@ mod tests {
             }],
             measured: vec![measured(10, 10.0), measured(1_000_000, largest)],
         }
-    }
-
-    #[test]
-    fn the_verdict_is_the_ratio_of_the_largest_to_the_smallest() {
-        let (least, most, ratio, met) = verdict(&record(11.0)).unwrap();
-        assert_eq!((least, most, met), (10, 1_000_000, true));
-        assert!((ratio.median - 1.1).abs() < 1e-9);
-        assert!(!verdict(&record(13.0)).unwrap().3);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 use harness::bench::statistics::{Spread, paired_ratios};
 
 use super::super::record::{Delays, Kind, Micros, Record, Series, Storm};
-use super::{TIMES_BARE, number, said, shown, store};
+use super::{number, shown, store};
 use crate::registry::quantile::quantile;
 
 /// All rounds of a store, a size and a series.
@@ -18,35 +18,6 @@ struct Group<'a> {
 
 /// Shares of changes that a table tells of.
 const SHARES: [f64; 3] = [0.5, 0.9, 0.99];
-
-/// The largest table, and any other that misses the goal.
-pub(super) fn write_verdict(text: &mut String, record: &Record) -> fmt::Result {
-    let window = record.settings.window_ms;
-    let on_etcd = || groups(record).filter(|it| it.kind == Kind::Etcd);
-    let largest = on_etcd().map(|it| it.routes).max();
-    for group in on_etcd() {
-        let snapshot = group.quantile(|it| &it.snapshot, 0.5);
-        let bare = group.quantile(|it| &it.bare, 0.5);
-        let (Some(snapshot), Some(bare), Some(met)) = (snapshot, bare, group.met(window)) else {
-            continue;
-        };
-        if met && Some(group.routes) != largest {
-            continue;
-        }
-        writeln!(
-            text,
-            "| Time until {} is active, {} routes | at most {TIMES_BARE}× a plain etcd watch + {window} ms \
-             | {snapshot:.2} ms (plain watch: {bare:.2} ms) | {} |",
-            match group.series {
-                Series::Single => "a single change",
-                Series::Burst => "a change in a burst of 50",
-            },
-            number(group.routes),
-            said(met),
-        )?;
-    }
-    Ok(())
-}
 
 pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
     if record.delays.is_empty() {
@@ -63,18 +34,14 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "| Store | Routes | Changes | Commit returned | Plain watch | Active | Active / plain watch | Snapshots \
-         per change | Goal: {TIMES_BARE}× plain watch + {window} ms | Result |\n|---|---|---|---|---|---|---|---|---|---|"
+         per change |\n---|---|---|---|---|---|---|---|"
     )?;
     for group in groups(record) {
         let count: usize = group.rounds.iter().map(|it| it.bare.0.len()).sum();
         let snapshots: u32 = group.rounds.iter().map(|it| it.snapshots).sum();
-        let allowed = SHARES.map(|share| {
-            let bare = group.quantile(|it| &it.bare, share).unwrap_or_default();
-            bare * TIMES_BARE + f64::from(window)
-        });
         writeln!(
             text,
-            "| {} | {} | {count}, {} | {} | {} | {} | {} | {:.2} | {} | {} |",
+            "| {} | {} | {count}, {} | {} | {} | {} | {} | {:.2} |",
             store(group.kind),
             number(group.routes),
             match group.series {
@@ -90,11 +57,6 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
                 .map(|it| shown(&it, 2))
                 .unwrap_or_default(),
             f64::from(snapshots) / count as f64,
-            joined(allowed),
-            match group.kind {
-                Kind::Etcd => group.met(window).map(said).unwrap_or_default(),
-                Kind::Embedded => "no goal",
-            },
         )?;
     }
     writeln!(
@@ -108,7 +70,7 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
   timestamped when `Control::apply_registry` returns, and is then looked up in the published snapshot.
 - A change moves one endpoint of a route. Single changes are sent 10 to 30 ms after the previous batch window ends. A burst
   is 50 changes, 0.5 ms apart. Its first is published immediately and the rest wait for the window, so bursts have no ratio.
-- The goal is met if the median and the 99th percentile are both within {TIMES_BARE} times the plain watch's, plus the window.
+- The batch window, for which a router collects further changes after it has published one, is {window} ms.
 - Stores are measured in rotating order. The three etcd members, writer, plain watch and follower share the machine's cores.
 "
     )
@@ -206,15 +168,6 @@ impl Group<'_> {
         };
         let (snapshot, bare) = (medians(|it| &it.snapshot), medians(|it| &it.bare));
         Spread::of(paired_ratios(&snapshot, &bare))
-    }
-
-    fn met(&self, window: u32) -> Option<bool> {
-        let within = |share| {
-            let snapshot = self.quantile(|it| &it.snapshot, share)?;
-            let bare = self.quantile(|it| &it.bare, share)?;
-            Some(snapshot <= TIMES_BARE * bare + f64::from(window))
-        };
-        Some(within(0.5)? && within(0.99)?)
     }
 }
 

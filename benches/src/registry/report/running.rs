@@ -5,8 +5,8 @@ use std::fmt::{self, Write};
 use harness::bench::statistics::{Spread, paired_ratios};
 
 use super::super::record::{Kind, Load, Memory, Record, Requests, Scene, Served, Shape};
-use super::super::served::{LOADS, STORM_TOGETHER, name};
-use super::{number, said, shown, store};
+use super::super::served::{LOADS, STORM_TOGETHER};
+use super::{number, shown, store};
 use crate::registry::quantile::quantile;
 use crate::row::Row;
 
@@ -14,51 +14,6 @@ use crate::row::Row;
 const ENOUGH_TO_TELL: u32 = 10_000;
 
 const MIB: f64 = 1024.0 * 1024.0;
-
-pub(super) fn write_verdict(text: &mut String, record: &Record) -> fmt::Result {
-    let most = record.requests.iter().map(|it| it.routes).max();
-    for load in LOADS {
-        let Some((routes, ratio)) =
-            most.and_then(|routes| Some((routes, ratio(record, load, routes)?)))
-        else {
-            continue;
-        };
-        let Some(goal) = goal(load) else {
-            continue;
-        };
-        writeln!(
-            text,
-            "| CPU time per request ({}) with {} routes, relative to {} routes | at most {goal:.2}× | {:.3}× | {} |",
-            name(load),
-            number(routes),
-            number(fewest(record)),
-            ratio.median,
-            said(ratio.median <= goal)
-        )?;
-    }
-    let largest = record.memory.iter().filter(|it| it.shape == Shape::Put);
-    if let Some((memory, bytes)) = largest
-        .filter_map(|it| Some((it, per_route(record, it)?)))
-        .max_by_key(|(it, _)| it.routes)
-    {
-        writeln!(
-            text,
-            "| Router memory per route, {} routes | none | {bytes:.0} bytes |  |",
-            number(memory.routes)
-        )?;
-    }
-    if let Some(replaced) = &record.replaced
-        && let (Some(first), Some(last)) = (replaced.bytes.get(1), replaced.bytes.last())
-    {
-        writeln!(
-            text,
-            "| Memory after replacing all routes {} times, relative to once | no growth | {:.3}× |  |",
-            replaced.bytes.len() - 1,
-            *last as f64 / *first as f64
-        )?;
-    }
-    Ok(())
-}
 
 pub(super) fn write_served(text: &mut String, record: &Record) -> fmt::Result {
     let Some(first) = record.served.first() else {
@@ -217,12 +172,6 @@ fn title(load: Load) -> String {
         }
     };
     format!("{}: {}", row.name(), row.title())
-}
-
-/// What a request may cost among most routes, as a multiple of that among fewest: lookups are to be
-/// flat. One host says nothing about that, since its way through the table is always in the caches.
-fn goal(load: Load) -> Option<f64> {
-    (load == Load::Any).then_some(1.2)
 }
 
 fn latency(served: &Served, share: f64) -> f64 {

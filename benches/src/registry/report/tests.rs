@@ -41,35 +41,12 @@ fn delays(series: Series, bare: u32, snapshot: u32) -> Delays {
 }
 
 #[test]
-fn a_change_may_take_the_window_on_top_and_no_more() {
-    for (bare, snapshot, verdict) in [
-        (2_000, 2_200, "| 2.20 ms (plain watch: 2.00 ms) | met |"),
-        (2_000, 53_000, "| 53.00 ms (plain watch: 2.00 ms) | met |"),
-        (2_000, 53_001, "(plain watch: 2.00 ms) | **missed** |"),
-    ] {
-        let mut record = record();
-        record.delays.push(delays(Series::Single, bare, snapshot));
-        let text = document(&record);
-        assert!(text.contains(verdict), "{text}");
-        let ratio = f64::from(snapshot) / f64::from(bare);
-        let ratio = format!("| {ratio:.2} ({ratio:.2} to {ratio:.2}) |");
-        assert!(text.contains(&ratio), "{text}");
-    }
-}
-
-#[test]
-fn the_summary_has_a_smaller_table_only_if_it_misses_the_goal() {
-    for (snapshot, is_listed) in [(2_200, false), (60_000, true)] {
-        let mut record = record();
-        record.delays.push(delays(Series::Single, 2_000, 2_200));
-        record.delays.push(Delays {
-            routes: 100,
-            ..delays(Series::Single, 2_000, snapshot)
-        });
-        let text = document(&record);
-        assert!(text.contains("is active, 10,000 routes"), "{text}");
-        assert_eq!(text.contains("is active, 100 routes"), is_listed, "{text}");
-    }
+fn a_single_change_is_compared_with_the_plain_watch() {
+    let mut record = record();
+    record.delays.push(delays(Series::Single, 2_000, 2_200));
+    let text = document(&record);
+    let row = "| 2.20 / 2.20 / 2.20 | 1.10 (1.10 to 1.10) | 1.00 |\n";
+    assert!(text.contains(row), "{text}");
 }
 
 #[test]
@@ -79,8 +56,6 @@ fn one_change_in_fifty_that_is_late_is_not_hidden_by_the_others() {
     late.snapshot.0[..2].fill(90_000);
     record.delays.push(late);
     let text = document(&record);
-    let verdict = "| 40.00 ms (plain watch: 2.00 ms) | **missed** |";
-    assert!(text.contains(verdict), "{text}");
     assert!(text.contains("| 40.00 / 40.00 / 90.00 |"), "{text}");
 }
 
@@ -137,10 +112,6 @@ fn memory_per_route_is_the_difference_to_the_same_store_without_routes() {
         "{text}"
     );
     assert!(
-        text.contains("all routes 2 times, relative to once | no growth | 1.050× |"),
-        "{text}"
-    );
-    assert!(
         text.contains("after each replacement: 10.0, 20.0, 21.0."),
         "{text}"
     );
@@ -165,12 +136,6 @@ fn requests_are_compared_with_the_fewest_routes_of_their_round() {
         });
     }
     let text = document(&record);
-    assert!(
-        text.contains(
-            "(any host) with 1,000,000 routes, relative to 10 routes | at most 1.20× | 1.075× | met |"
-        ),
-        "{text}"
-    );
     assert!(
         text.contains("| 1,000,000 | 27.00 (21.00 to 33.00) | 1.075 (1.050 to 1.100) | 2 |"),
         "{text}"
