@@ -12,6 +12,7 @@ NEXTEST=0.9.132:hb17b654_0:a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1
 DENY=0.19.0:hb17b654_0:2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8
 FUZZ=0.13.2
 ACTIONLINT=1.7.12:h8bc977c_0:1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209
+MDBOOK=0.5.2:hb17b654_0:2657d098213214b835a905e8fadb4e07420e74743462e3fa8951c5b7cc6e1947
 export PATH HOME
 
 # What a command needs, as PACKAGE:PROOF. A program of that name, or a file that matches, proves that it is there.
@@ -68,8 +69,8 @@ Tests and checks:
                   runs as root in its own namespaces and fails if it leaves anything behind.
 
   test SUBJECT [FILTER...]
-                  Run one part of `./x test`: router, registry, guard, provisioner, clusters, harness, docs, or fast
-                  (all unit tests; needs no root). Runs the tests whose names contain a FILTER and stops at the first
+                  Run one part of `./x test`: router, registry, guard, provisioner, broker, clusters, harness, docs, or
+                  fast (all unit tests; needs no root). Runs the tests whose names contain a FILTER and stops at the first
                   failure.
                       ./x test router tls::
                       ./x test guard --repeat 10 friends::     --repeat works in every tier
@@ -88,7 +89,8 @@ Tests and checks:
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
                   disks fail. Uses release builds; two drills boot Debian's kernels in QEMU. A full run takes about
-                  two hours on an idle machine and writes docs/results/provisioner.md. Needs root and x86.
+                  two hours on an idle machine and writes docs/results/provisioner.md and target/results/report.md.
+                  Needs root and x86.
 
   test osb FILE   Check the broker with schemathesis against FILE, the openapi.yaml of the Open Service Broker API 2.17
                   (github.com/openservicebrokerapi/servicebroker). Exceptions: tests/schemathesis/osb-exceptions.txt.
@@ -112,6 +114,9 @@ Builds and downloads:
 
   package         Build Debian packages of the router, node guard, provisioner and client in target/packages/release,
                   with units, users, man pages and shell completions. DEBFULLNAME and DEBEMAIL set the maintainer.
+
+  docs            Build the manual as a site with search in target/site, with mdBook. Links to source code lead to
+                  GATEHOUSE_SOURCE_URL, by default to this checkout.
 
   bpf [write]     Rebuild the node guard's BPF object from ebpf/ and compare it with the committed one. After a change
                   in ebpf/, use `write` to replace the committed object.
@@ -171,8 +176,7 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
 
   results registry-drills
                   Run the edge failure drills (etcd, router, registrar and host failures, 1,000 registrars, a stolen
-                  credential, session tickets), and write docs/results/registry-drills.md. About 8 minutes after the
-                  build.
+                  credential, session tickets), and write target/results/report.md. About 8 minutes after the build.
 
 Environment:
 
@@ -595,7 +599,7 @@ main() {
     [ $# = 0 ] || shift
     caller=$PWD
     cd "$root"
-    for part in conda kubernetes parts peers root qemu libvirt needs scenarios tiers pages leftovers fresh hot_code; do
+    for part in conda kubernetes parts peers root qemu libvirt needs scenarios tiers pages leftovers fresh hot_code site; do
         # shellcheck disable=SC1090 # each is checked by itself
         . "$root/tests/host/$part.sh"
     done
@@ -610,6 +614,7 @@ main() {
         playground) playground "$@" ;;
         test) tier "$@" ;;
         package) packages ;;
+        docs) site "$@" ;;
         bpf) bpf "$@" ;;
         results) results "$@" ;;
         hot-code) hot_code ;;
