@@ -48,32 +48,26 @@ const FAILED: u8 = 1;
 const CHANGES: u8 = 2;
 
 const ABOUT: &str = "\
-Creates and manages Kubernetes clusters on Debian hosts over SSH, as described in cluster.yaml.
+Installs a Kubernetes platform on Debian hosts over SSH, as described in platform.yaml: the routers, and the broker from which \
+tenants order clusters. Manage it with `platform`, its clusters with `fleet`, and their hosts with `pool`.
 
-    # cluster.yaml
-    name: acme-7
-    plan: clustered
-    version: \"1.37.3\"
-    masters: [{name: master-1, address: 10.0.7.11}]
-    workers: [{name: worker-1, address: 10.0.7.21}]
-    dns: {zone: k8s.example.org}
-    routers: [{name: edge-1, addresses: [10.0.0.11]}]
-    bundle: bundle.tar
+Without a platform, the commands from `init` to `lock` manage a single cluster, as described in cluster.yaml.
 
-Hosts need systemd, SSH access as root or with passwordless sudo, and a few packages such as iptables; `provisioner plan` \
-runs the preflight checks and reports what is missing. The cluster's binaries and images come from the bundle, so hosts \
-download none of them. Every plan is computed from the hosts' current state, and an interrupted command can be run again.";
+Hosts need systemd, and SSH access as root or with passwordless sudo. Their binaries and images come from a bundle. Every plan \
+is computed from the hosts' current state, and an interrupted command can be run again.";
 
 const EXAMPLES: &str = "\
 Examples:
-  provisioner plan
-      Show each step, its reason and what it interrupts. Changes nothing.
-  provisioner apply --yes
-      Run the steps. A second run has nothing to do.
-  provisioner verify
-      Test the cluster end to end, from the router to a pod.
-  provisioner kubeconfig > acme-7.kubeconfig
-      Write a kubeconfig that reaches the API through the router.
+  provisioner platform init --zone k8s.example.org --edge 10.0.0.11 --pool 10.0.7.11
+      Write platform.yaml.
+  provisioner bundle create --output bundle.tar
+      Download all binaries and images.
+  provisioner platform apply
+      Install, change or upgrade the platform.
+  provisioner fleet status
+      Show which of the tenants' clusters need attention.
+  provisioner apply
+      Without a platform: make the hosts match cluster.yaml.
 
 Exit codes: 0 success (plan: no changes), 1 failure, 2 invalid usage (plan: changes are pending).";
 
@@ -82,7 +76,7 @@ Exit codes: 0 success (plan: no changes), 1 failure, 2 invalid usage (plan: chan
 #[command(
     name = "provisioner",
     version,
-    about = "Create and manage Kubernetes clusters over SSH"
+    about = "Install and manage a Kubernetes platform, or a single cluster, over SSH"
 )]
 #[command(long_about = ABOUT, after_help = EXAMPLES, max_term_width = 100)]
 struct Cli {
@@ -92,6 +86,17 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Install and manage the routers, etcd and the brokers, as described in platform.yaml
+    Platform(platform::PlatformArgs),
+    /// Show and upgrade the clusters of this machine's broker, or else of the platform in ./platform.yaml
+    Fleet(fleet::FleetArgs),
+    /// Lease hosts from a pool to the broker's clusters, and manage that pool
+    ///
+    /// The broker calls acquire, list, resize and release, with a JSON request on standard input. A released host is
+    /// leased again only after it has been reinstalled.
+    Pool(pool::PoolArgs),
+    /// Create and verify bundles of the binaries and images to install
+    Bundle(bundle::BundleArgs),
     /// Write a commented cluster.yaml
     Init(init::InitArgs),
     /// Validate cluster.yaml without hosts, and warn about unusable files that it names
@@ -142,24 +147,13 @@ enum Command {
     Kubeconfig(WithCluster<kubeconfig::KubeconfigArgs>),
     /// Create, list and revoke expiring credentials
     Credentials(WithCluster<credentials::CredentialsArgs>),
-    /// Create and verify bundles of the binaries and images to install
-    Bundle(bundle::BundleArgs),
     /// Show or break the locks on the hosts
     Lock(lock::LockArgs),
-    /// Install and manage the routers, their store and the broker, as described in platform.yaml
-    Platform(platform::PlatformArgs),
     /// Run the service broker, through which tenants order clusters
     ///
     /// Serves the Open Service Broker API 2.17, creates the ordered clusters on hosts from a provider, and keeps them
     /// healthy. SIGTERM stops it after the running steps; the next start resumes every operation.
     Serve(serve::ServeArgs),
-    /// Lease hosts from a pool to the broker's clusters, and manage that pool
-    ///
-    /// The broker calls acquire, list, resize and release, with a JSON request on standard input. A released host is
-    /// leased again only after it has been reinstalled.
-    Pool(pool::PoolArgs),
-    /// Show and upgrade the clusters of this machine's broker, or else of the platform in ./platform.yaml
-    Fleet(fleet::FleetArgs),
     #[command(flatten)]
     Documents(Documents),
     #[command(flatten)]
