@@ -128,7 +128,8 @@ fn alternatives(path: &str) -> Vec<String> {
 
 /// The commands of a page's code blocks, in words: without comments, and quotes around patterns.
 fn commands(page: &str) -> impl Iterator<Item = Vec<String>> {
-    let blocks = page.split("\n```").skip(1).step_by(2);
+    // The blocks of numbered steps are indented.
+    let blocks = page.split("```").skip(1).step_by(2);
     // Those hold output.
     let blocks = blocks.filter(|it| !it.starts_with("text"));
     let lines = blocks.flat_map(|it| it.lines().skip(1));

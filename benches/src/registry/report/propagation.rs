@@ -34,7 +34,7 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "| Store | Routes | Changes | Commit returned | Plain watch | Active | Active / plain watch | Snapshots \
-         per change |\n---|---|---|---|---|---|---|---|"
+         per change |\n|---|---|---|---|---|---|---|---|"
     )?;
     for group in groups(record) {
         let count: usize = group.rounds.iter().map(|it| it.bare.0.len()).sum();
