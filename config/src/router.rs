@@ -250,6 +250,8 @@ pub struct Limits {
     pub h2_streams: u32,
     /// `per_tenant` and `per_upstream`: the limits of a tenant for which the operator set no others.
     pub default_tenant: TenantLimits,
+    /// The limits for all tenants of one owner together.
+    pub per_owner: crate::limits::TrafficLimits,
     /// Limits of single tenants, by name.
     pub tenants: BTreeMap<String, TenantLimits>,
 }

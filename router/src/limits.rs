@@ -2,13 +2,14 @@
 //!
 //! There are two kinds. Configured limits are exact over all workers, so they are counted in atomics
 //! ([`Usage`]), but only while they are set. Shares need no configuration: `share` has their rules, and
-//! `account` counts what each tenant holds on a worker.
+//! `account` counts what each tenant holds on a worker. Tenants that have the same [`Owner`] have one share.
 
 mod account;
 mod budget;
 pub(crate) mod buffers;
 pub(crate) mod clients;
 mod log_share;
+mod owner;
 mod pressure;
 mod queue;
 mod share;
@@ -19,7 +20,9 @@ mod usage;
 pub(crate) use account::{Account, Accounts, Claim, Shared};
 pub use budget::Budget;
 pub(crate) use log_share::may_log;
+pub(crate) use owner::Owner;
 pub(crate) use pressure::Pressure;
+pub(crate) use share::charge_with_owner;
 pub use share::{fair_order, is_within_share};
 pub use tenant::{Tenant, Tenants};
 pub(crate) use usage::Slots;
@@ -50,11 +53,17 @@ pub enum Limit {
     UploadShare,
     /// A route's `client_requests_per_second`.
     ClientRate,
+    /// `per_owner.connections`.
+    OwnerConnections,
+    /// `per_owner.requests`.
+    OwnerRequests,
+    /// `per_owner.requests_per_second`.
+    OwnerRate,
 }
 
 impl Limit {
     /// Every limit, in the order of declaration.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::TenantConnections,
         Self::TenantRequests,
         Self::TenantRate,
@@ -66,6 +75,9 @@ impl Limit {
         Self::BufferShare,
         Self::UploadShare,
         Self::ClientRate,
+        Self::OwnerConnections,
+        Self::OwnerRequests,
+        Self::OwnerRate,
     ];
 
     /// Its name in logs and metrics.
@@ -82,13 +94,16 @@ impl Limit {
             Self::BufferShare => "tenant-buffer-share",
             Self::UploadShare => "tenant-upload-share",
             Self::ClientRate => "client-rate-limit",
+            Self::OwnerConnections => "owner-connection-limit",
+            Self::OwnerRequests => "owner-request-limit",
+            Self::OwnerRate => "owner-rate-limit",
         }
     }
 
     /// The status of the response to a request that exceeds it.
     pub const fn status(self) -> u16 {
         match self {
-            Self::TenantRate | Self::UpstreamRate | Self::ClientRate => 429,
+            Self::TenantRate | Self::UpstreamRate | Self::ClientRate | Self::OwnerRate => 429,
             _ => 503,
         }
     }

@@ -139,6 +139,17 @@ pub struct AcmeLimits {
     pub certificates_per_tenant: u32,
     /// Orders for new names in 3 hours, of all tenants together.
     pub new_orders: u32,
+    /// The same as `orders_per_tenant` for all tenants of one owner together; see [`Self::orders_of_owner`].
+    pub orders_per_owner: Option<u32>,
+}
+
+impl AcmeLimits {
+    /// `orders_per_owner`, or its default: a quarter of `new_orders`, and at least `orders_per_tenant`.
+    #[must_use]
+    pub fn orders_of_owner(self) -> u32 {
+        self.orders_per_owner
+            .unwrap_or(self.orders_per_tenant.max(self.new_orders / 4))
+    }
 }
 
 impl RouterConfig {
@@ -241,7 +252,14 @@ impl Mapping for AcmeLimits {
              is left for renewals.",
             150,
         );
+        let orders_per_owner = f.optional(
+            "orders_per_owner",
+            "The same as `orders_per_tenant` for all tenants of one owner together. Default: a quarter of \
+             `new_orders`, and at least `orders_per_tenant`.",
+            integer(1..=1_000_000),
+        );
         Some(Self {
+            orders_per_owner: orders_per_owner?.and_then(|it| u32::try_from(it).ok()),
             orders_per_tenant: orders_per_tenant?,
             certificates_per_tenant: certificates_per_tenant?,
             new_orders: new_orders?,

@@ -530,6 +530,11 @@ size(8 << 20, 1 << 40),
             json!(128),
         );
         let default_tenant = TenantLimits::fields(f);
+        let per_owner = f.optional(
+            "per_owner",
+            "Limits for all tenants of one owner together, such as the clusters of one customer of the broker.",
+            mapping::<crate::limits::TrafficLimits>(),
+        );
         let tenants = f.optional(
             "tenants",
             "`per_tenant` and `per_upstream` for individual tenants, by name. They override the \
@@ -545,6 +550,7 @@ size(8 << 20, 1 << 40),
             buffer_memory: buffer_memory?,
             h2_streams: u32::try_from(h2_streams?).ok()?,
             default_tenant: default_tenant?,
+            per_owner: per_owner?.unwrap_or_default(),
             tenants: tenants?.into_iter().flatten().collect(),
         })
     }

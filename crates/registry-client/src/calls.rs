@@ -15,6 +15,7 @@ use super::{Answer, Client, ClientError, DEADLINE, Events, MAX_ANSWER, MAX_LIST,
 use crate::access_log::{AccessLogQuery, RecentRequests};
 use crate::limits::{LimitsPage, LimitsSpec, TenantLimits};
 use crate::mutual_tls::{ClientCa, ClientCaRotated, EndpointRoutes, ProbeSpec, Probed};
+use crate::owners::{OwnerSpec, OwnersPage, TenantOwner};
 use crate::ports::{PortLease, Ports};
 use crate::traffic::RouterTraffic;
 use crate::types::{
@@ -234,6 +235,33 @@ impl Client {
     /// Removes the traffic limits of a tenant; fine if it has none.
     pub async fn delete_limits(&self, tenant: &str) -> Result<(), ClientError> {
         let question = plain(Method::DELETE, format!("/v1/limits/{}", encoded(tenant)));
+        self.call(question, MAX_ANSWER, DEADLINE).await.map(drop)
+    }
+
+    /// The owner of every tenant that the caller may see, or one tenant's.
+    pub async fn owners(&self, tenant: Option<&str>) -> Result<Vec<TenantOwner>, ClientError> {
+        self.pages("/v1/owners", tenant, |page: OwnersPage| {
+            (page.owners, page.next)
+        })
+        .await
+    }
+
+    /// Sets the owner of a tenant.
+    pub async fn put_owner(&self, tenant: &str, owner: &str) -> Result<TenantOwner, ClientError> {
+        let spec = OwnerSpec {
+            owner: owner.to_owned(),
+        };
+        let question = with_body(
+            Method::PUT,
+            format!("/v1/owners/{}", encoded(tenant)),
+            &spec,
+        );
+        self.json(question, MAX_ANSWER, DEADLINE).await
+    }
+
+    /// Removes the owner of a tenant, if it has one.
+    pub async fn delete_owner(&self, tenant: &str) -> Result<(), ClientError> {
+        let question = plain(Method::DELETE, format!("/v1/owners/{}", encoded(tenant)));
         self.call(question, MAX_ANSWER, DEADLINE).await.map(drop)
     }
 

@@ -19,6 +19,7 @@ pub mod jitter;
 pub mod limits;
 pub mod mutual_tls;
 pub mod named;
+pub mod owners;
 pub mod ports;
 pub mod reason;
 mod runtime;

@@ -13,6 +13,7 @@ mod health;
 mod hosts;
 mod instances;
 mod limits;
+mod owners;
 mod pages;
 mod ports;
 mod queries;
@@ -116,6 +117,7 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
             (name = "zones", description = "Host names and addresses that operators lease to tenants"),
             (name = "ports", description = "TCP ports that tenants lease"),
             (name = "limits", description = "Traffic limits that operators set for tenants"),
+            (name = "owners", description = "Which tenants have one share of the routers together"),
             (name = "tokens", description = "Tenant credentials"),
             (name = "client-ca", description = "The CAs of the certificates that routers present to endpoints"),
             (name = "endpoints", description = "Endpoints as this router sees them"),
@@ -150,6 +152,8 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(ports::list, ports::lease))
         .routes(routes!(limits::list))
         .routes(routes!(limits::put, limits::delete))
+        .routes(routes!(owners::list))
+        .routes(routes!(owners::put, owners::delete))
         .routes(routes!(traffic::traffic))
         .routes(routes!(traffic::access_log))
         .routes(routes!(tokens::list, tokens::create))

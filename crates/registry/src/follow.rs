@@ -52,6 +52,8 @@ pub trait Publish: Send + 'static {
     fn tickets(&mut self, secrets: Option<&TicketSecrets>, fresh: bool);
     /// The traffic limits of a tenant have changed; these are all of them.
     fn limits(&mut self, _: &BTreeMap<Arc<str>, Limits>) {}
+    /// The owner of a tenant has changed; these are the owners of all tenants.
+    fn owners(&mut self, _: BTreeMap<Arc<str>, Arc<str>>) {}
     /// The zones of these tenants have changed.
     fn zones(&mut self, _: ExclusiveZones) {}
     /// The store can be reached or not.
@@ -336,6 +338,10 @@ impl<P: Publish> Follower<P> {
         if changes.limits {
             let limits = self.registry.view().limits().clone();
             self.publish.limits(&limits);
+        }
+        if changes.owners {
+            let owners = self.registry.view().owners().by_tenant().clone();
+            self.publish.owners(owners);
         }
         if !changes.zones.is_empty() {
             let mut zones = ExclusiveZones::new();

@@ -10,6 +10,7 @@
 //! zone/<tenant>/<reversed pattern>          Zone
 //! released/<port>                           ReleasedPort
 //! limits/<tenant>                           Limits
+//! owner/<tenant>                            Ownership
 //! token/<id>                                Token
 //! ticket/secrets                            TicketSecrets
 //! ticket/fresh                              nothing; while it is there, the secrets are young
@@ -78,6 +79,8 @@ pub enum Key<'a> {
     ReleasedPort(u16),
     /// The traffic limits of a tenant.
     Limits(&'a str),
+    /// The owner of a tenant.
+    Owner(&'a str),
     /// A token.
     Token(&'a str),
     /// [`TICKET_SECRETS`].
@@ -130,6 +133,7 @@ impl<'a> Key<'a> {
             }
             "released" => rest.parse().ok().map(Self::ReleasedPort),
             "limits" => Some(Self::Limits(rest)),
+            "owner" => Some(Self::Owner(rest)),
             "token" => Some(Self::Token(rest)),
             "acme" if rest.starts_with("name/") => Some(Self::AcmeName),
             "acme" => Some(Self::Acme),
@@ -186,6 +190,12 @@ pub fn zone(tenant: &str, pattern: &HostMatch) -> String {
 #[must_use]
 pub fn limits(tenant: &str) -> String {
     format!("limits/{tenant}")
+}
+
+/// The owner of a tenant.
+#[must_use]
+pub fn owner(tenant: &str) -> String {
+    format!("owner/{tenant}")
 }
 
 /// A token.

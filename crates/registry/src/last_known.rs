@@ -184,7 +184,8 @@ fn write(folder: &Path, registry: &RouteRegistry) -> io::Result<()> {
     let zones = registry.view().kept_zones();
     head.records += zones.len();
     write_records(&mut out, &zones)?;
-    let limits = registry.view().kept_limits();
+    let mut limits = registry.view().kept_limits();
+    limits.extend(registry.view().kept_owners());
     head.records += limits.len();
     write_records(&mut out, &limits)?;
     let tickets = registry.view().kept_tickets();

@@ -127,8 +127,18 @@ pub struct Zone {
 pub struct ReleasedPort {
     /// Who had it.
     pub tenant: String,
+    /// That tenant's owner at the time, who is charged for the port during its quarantine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// When it was released, in seconds since 1970.
     pub at: u64,
+}
+
+/// The owner that the operator has set for a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ownership {
+    /// The owner's name.
+    pub owner: String,
 }
 
 /// The traffic limits that the operator has set for a tenant.

@@ -2,6 +2,7 @@
 //! whoever publishes routes. Pure.
 
 mod host_key;
+mod owners;
 mod relist;
 mod source;
 mod usage;
@@ -17,10 +18,13 @@ use registry_client::hex::to_hex;
 
 use super::claims::zones_overlap;
 use super::keys::{self, Key};
-use super::record::{Instance, Limits, RouteSource, TicketSecrets, Tls, Token, Trust, Zone};
+use super::record::{
+    Instance, Limits, Ownership, RouteSource, TicketSecrets, Tls, Token, Trust, Zone,
+};
 use super::route::{RegistryRoute, RouteChange};
 use super::store::{Batch, Event, KeyValue, LeaseId, Revision};
 pub use host_key::HostKey;
+pub use owners::Owners;
 pub use relist::relist;
 pub use source::{Source, resolve};
 pub use usage::Usage;
@@ -46,6 +50,7 @@ pub struct View {
     /// Tenants whose zones changed, or may have, since they were last asked for.
     rezoned: BTreeSet<Arc<str>>,
     limits: BTreeMap<Arc<str>, Limits>,
+    owners: Owners,
     tokens: BTreeMap<String, Token>,
     tickets: Option<TicketSecrets>,
     tickets_fresh: bool,
@@ -96,6 +101,8 @@ pub struct Changes {
     pub tickets: bool,
     /// Whether the limits of a tenant changed.
     pub limits: bool,
+    /// Whether the owner of a tenant changed.
+    pub owners: bool,
     /// Whether the store's name changed.
     pub store_id: bool,
 }
@@ -288,6 +295,11 @@ impl View {
         &self.limits
     }
 
+    /// The owners of tenants.
+    pub fn owners(&self) -> &Owners {
+        &self.owners
+    }
+
     /// Tokens in order after an id.
     pub fn tokens_after(&self, after: Option<&str>) -> impl Iterator<Item = (&str, &Token)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -397,6 +409,25 @@ impl View {
     }
 
     /// See [`View::kept_routes`].
+    pub fn kept_owners(&self) -> Vec<KeyValue> {
+        let record = |(tenant, owner): (&Arc<str>, &Arc<str>)| {
+            let ownership = Ownership {
+                owner: owner.to_string(),
+            };
+            KeyValue {
+                key: keys::owner(tenant),
+                value: serde_json::to_vec(&ownership)
+                    .expect("an owner is JSON")
+                    .into(),
+                created: self.revision,
+                modified: self.revision,
+                lease: None,
+            }
+        };
+        self.owners.by_tenant().iter().map(record).collect()
+    }
+
+    /// See [`View::kept_routes`].
     pub fn kept_tickets(&self) -> Option<KeyValue> {
         self.tickets.as_ref().map(|secrets| KeyValue {
             key: keys::TICKET_SECRETS.to_owned(),
@@ -440,6 +471,10 @@ impl View {
             Some(Key::Limits(tenant)) => parse(&entry).map(|limits| {
                 changes.limits = true;
                 self.limits.insert(tenant.into(), limits);
+            }),
+            Some(Key::Owner(tenant)) => parse(&entry).map(|Ownership { owner }| {
+                changes.owners = true;
+                self.owners.set(tenant, &owner);
             }),
             Some(Key::Token(id)) => parse(&entry).map(|token| {
                 self.tokens.insert(id.to_owned(), token);
@@ -576,6 +611,7 @@ impl View {
                 self.rezoned.insert(tenant);
             }
             Some(Key::Limits(tenant)) => changes.limits |= self.limits.remove(tenant).is_some(),
+            Some(Key::Owner(tenant)) => changes.owners |= self.owners.remove(tenant),
             Some(Key::Token(id)) => {
                 self.tokens.remove(id);
             }

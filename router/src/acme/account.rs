@@ -16,7 +16,7 @@ pub(super) async fn open(
     ledger: &Ledger<'_>,
     client: &Client,
 ) -> Result<Option<Account>, AcmeError> {
-    let read = ledger.read(REGISTRATION, REGISTRATION).await?;
+    let read = ledger.read(REGISTRATION, &[]).await?;
     match &read.account {
         Some(stored) => restore(context, ca, ledger, client, &read, stored)
             .await
@@ -44,7 +44,7 @@ pub(super) async fn open(
 
 /// Deletes an account that the CA no longer accepts, so that the next order registers a new one.
 pub(super) async fn forget(ledger: &Ledger<'_>, account: &Account) -> Result<(), LedgerError> {
-    let read = ledger.read(REGISTRATION, REGISTRATION).await?;
+    let read = ledger.read(REGISTRATION, &[]).await?;
     if read
         .account
         .as_ref()

@@ -112,7 +112,7 @@ impl Context {
         loop {
             let written = async {
                 let ledger = self.ledger()?;
-                let read = ledger.read(&wanted.name, &wanted.tenant).await?;
+                let read = ledger.read(&wanted.name, &wanted.payers()).await?;
                 let changes = decide(&read);
                 Ok(changes.is_empty() || ledger.write(&read, &changes).await?)
             };

@@ -76,6 +76,7 @@ fn failing(context: &Context, records: &Records) -> Vec<Wanted> {
             failing.push(Wanted {
                 name: status.name.clone(),
                 tenant: tenant.into(),
+                owner: None,
                 served: None,
             });
         }

@@ -103,7 +103,7 @@ async fn claim<'a>(
     ca: Ca,
 ) -> Result<Option<(Lock, Claim<'a>, Name)>, LedgerError> {
     for _ in 0..CLAIMS {
-        let read = ledger.read(&wanted.name, &wanted.tenant).await?;
+        let read = ledger.read(&wanted.name, &wanted.payers()).await?;
         let claimed = Claim::new(rules, wanted, &read, now());
         let Some((claim, changes)) = claimed.filter(|it| it.0.ca == ca) else {
             break;
@@ -255,7 +255,7 @@ impl Attempt<'_> {
         };
         context.update(claim.wanted, decide).await?;
         if !self.record.txt_records.is_empty() {
-            let read = self.ledger.read(name, tenant).await?;
+            let read = self.ledger.read(name, &claim.wanted.payers()).await?;
             if read.name(name).pending.is_empty() {
                 cleanup::remove(context, claim.wanted, &self.record).await?;
             }

@@ -16,7 +16,7 @@ pub(super) type Report = Result<Option<Ca>, (Ca, Setback)>;
 
 pub(super) async fn run(context: &Context, rules: &Rules, job: Job, wanted: &Wanted) -> Report {
     let outage = |ca, error: AcmeError| (ca, error.setback(Fault::Outage, None));
-    let read = async { context.ledger()?.read(&wanted.name, &wanted.tenant).await };
+    let read = async { context.ledger()?.read(&wanted.name, &wanted.payers()).await };
     let read = read.await.map_err(|it| outage(Ca::Primary, it.into()))?;
     let ca = match (job, rules.step(wanted, &read, now())) {
         (Job::Cleanup, _) => {

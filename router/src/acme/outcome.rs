@@ -43,7 +43,7 @@ impl<'a> Claim<'a> {
         let budgets = rules.budgets(wanted, charge, records, |it, rate| it.take(rate, now));
         let changes = budgets.into_iter().map(|(who, it)| Change::Budget(who, it));
         let lock = Order {
-            tenant: wanted.tenant.to_string(),
+            tenant: wanted.queue().to_owned(),
             renewal: job == Job::Renewal,
             challenge: None,
         };
@@ -135,7 +135,11 @@ impl<'a> Claim<'a> {
             (Fault::Name, _) => Vec::new(),
             (_, None) => refund(self.charge),
             // The CA has counted this order, so the budget of all tenants does too.
-            (Fault::OrderLost, Some(it)) => refund(it.charge).into_iter().take(1).collect(),
+            (Fault::OrderLost, Some(it)) => {
+                let mut refunds = refund(it.charge);
+                refunds.retain(|(payer, _)| *payer != registry::acme::ALL_TENANTS);
+                refunds
+            }
             (_, Some(_)) => Vec::new(),
         };
         if matches!(fault, Fault::Name | Fault::OrderLost) {

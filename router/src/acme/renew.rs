@@ -38,6 +38,7 @@ impl Renewals {
         let wanted = Wanted {
             name: name.to_owned(),
             tenant: known.tenant.as_deref().unwrap_or(OPERATOR).into(),
+            owner: None,
             served: None,
         };
         let stored = self.0.edit(&wanted, |it| request_renewal(it, now()));

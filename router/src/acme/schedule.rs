@@ -1,7 +1,7 @@
 //! Which orders start now. Pure.
 //!
 //! Renewals and new names never compete: each has its own slots and its own budgets. Within either,
-//! a tenant has one order in progress at a time, across all routers. No wait outlasts a certificate.
+//! a tenant, or all tenants of one owner, have one order in progress at a time, across all routers. No wait outlasts a certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,6 +22,7 @@ const CERTIFICATE_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Clone, Debug)]
 pub(super) struct Rules {
     orders: Rate,
+    owner_orders: Rate,
     certificates: Rate,
     new_orders: Rate,
     /// When this process started.
@@ -77,6 +78,7 @@ impl Rules {
         let rate = |count, period| Rate { count, period };
         Self {
             orders: rate(limits.orders_per_tenant, ORDER_PERIOD),
+            owner_orders: rate(limits.orders_of_owner(), ORDER_PERIOD),
             certificates: rate(limits.certificates_per_tenant, CERTIFICATE_PERIOD),
             new_orders: rate(limits.new_orders, ORDER_PERIOD),
             started,
@@ -126,7 +128,7 @@ impl Rules {
         }
         let mut orders = records.orders.values();
         match renewal {
-            _ if orders.any(|it| *it.tenant == *wanted.tenant && it.renewal == renewal) => {
+            _ if orders.any(|it| it.tenant == wanted.queue() && it.renewal == renewal) => {
                 Step::Busy
             }
             true => Step::Order(Job::Renewal, ca),
@@ -174,8 +176,16 @@ impl Rules {
         if wanted.is_operators() {
             return (0, "");
         }
+        let of_owner = wanted
+            .owner
+            .as_ref()
+            .map(|owner| records.budget(owner))
+            .unwrap_or_default();
+        let owner_limit =
+            |bucket: Bucket| (bucket.available_at(self.owner_orders), "orders_per_owner");
         if renewal {
-            return (own.renewals.available_at(self.orders), "orders_per_tenant");
+            return (own.renewals.available_at(self.orders), "orders_per_tenant")
+                .max(owner_limit(of_owner.renewals));
         }
         let all = records.budget(ALL_TENANTS).new_orders;
         let certificates = own.certificates.available_at(self.certificates);
@@ -183,11 +193,12 @@ impl Rules {
             own.new_orders.available_at(self.orders),
             "orders_per_tenant",
         )
+            .max(owner_limit(of_owner.new_orders))
             .max((certificates, "certificates_per_tenant"))
             .max((all.available_at(self.new_orders), "new_orders"))
     }
 
-    /// The budgets after `change`, which takes or refunds a token, the tenant's first.
+    /// The budgets after `change`, which takes or refunds a token.
     pub(super) fn budgets<'a>(
         &self,
         wanted: &'a Wanted,
@@ -195,20 +206,26 @@ impl Rules {
         records: &Records,
         change: impl Fn(&mut Bucket, Rate),
     ) -> Vec<(&'a str, Budget)> {
-        let mut own = records.budget(&wanted.tenant);
-        match charge {
-            None => Vec::new(),
-            Some(Charge::Renewal) => {
-                change(&mut own.renewals, self.orders);
-                vec![(&wanted.tenant, own)]
+        let Some(charge) = charge else {
+            return Vec::new();
+        };
+        let mut payers = vec![(&*wanted.tenant, self.orders)];
+        payers.extend(
+            wanted
+                .owner
+                .as_deref()
+                .map(|owner| (owner, self.owner_orders)),
+        );
+        payers.extend((charge == Charge::NewOrder).then_some((ALL_TENANTS, self.new_orders)));
+        let changed = |(payer, rate)| {
+            let mut budget = records.budget(payer);
+            match charge {
+                Charge::NewOrder => change(&mut budget.new_orders, rate),
+                Charge::Renewal => change(&mut budget.renewals, rate),
             }
-            Some(Charge::NewOrder) => {
-                let mut all = records.budget(ALL_TENANTS);
-                change(&mut own.new_orders, self.orders);
-                change(&mut all.new_orders, self.new_orders);
-                vec![(&wanted.tenant, own), (ALL_TENANTS, all)]
-            }
-        }
+            (payer, budget)
+        };
+        payers.into_iter().map(changed).collect()
     }
 
     /// A tenant's budget after a new name got its certificate.
@@ -276,19 +293,19 @@ impl Rules {
                         !(record.requested || is_urgent(validity, now)),
                         delays.fold(failures(record), u32::saturating_add),
                         validity.map(|it| it.not_after),
-                        records.budget(&wanted.tenant).new_orders,
+                        records.budget(wanted.queue()).new_orders,
                     );
                     due.push((rank, job, wanted));
                 }
             }
         }
         due.sort_unstable();
-        let taken = running.iter().map(|(wanted, job)| (*job, &*wanted.tenant));
+        let taken = running.iter().map(|(wanted, job)| (*job, wanted.queue()));
         let mut taken: BTreeSet<(Job, &str)> = taken.collect();
         let (mut jobs, mut used) = (Vec::new(), [0; Job::Cleanup as usize + 1]);
         running.values().for_each(|job| used[*job as usize] += 1);
         for (_, job, wanted) in due {
-            if used[job as usize] < SLOTS && taken.insert((job, &wanted.tenant)) {
+            if used[job as usize] < SLOTS && taken.insert((job, wanted.queue())) {
                 used[job as usize] += 1;
                 jobs.push((job, wanted.clone()));
             }

@@ -75,6 +75,7 @@ impl World {
     fn new(orders_per_tenant: u32, fallback_after: Option<u64>) -> Self {
         let seed = std::env::var("GATEHOUSE_SEED").map_or(1, |it| it.parse().unwrap());
         let limits = AcmeLimits {
+            orders_per_owner: None,
             orders_per_tenant,
             certificates_per_tenant: 20,
             new_orders: 150,
@@ -94,6 +95,7 @@ impl World {
             Wanted {
                 name: format!("{at:03}.{tenant}.test"),
                 tenant: tenant.into(),
+                owner: None,
                 served: None,
             }
         };

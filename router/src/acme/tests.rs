@@ -27,6 +27,7 @@ const DAY: u64 = 24 * HOUR;
 
 fn rules() -> Rules {
     let limits = AcmeLimits {
+        orders_per_owner: None,
         orders_per_tenant: 3,
         certificates_per_tenant: 2,
         new_orders: 5,
@@ -38,6 +39,7 @@ fn wanted(tenant: &str, number: usize) -> Wanted {
     Wanted {
         name: format!("n{number}.{tenant}.test"),
         tenant: tenant.into(),
+        owner: None,
         served: None,
     }
 }
@@ -342,4 +344,37 @@ proptest! {
         prop_assert!((NOW + 1..=NOW + 81 * DAY).contains(&certificate.renew_at));
         prop_assert!((NOW + 60..NOW + 2 * DAY).contains(&certificate.check_at));
     }
+}
+
+#[test]
+fn a_new_tenant_of_an_owner_brings_no_new_budget() {
+    let owned = |tenant, owner: &str| Wanted {
+        owner: Some(owner.into()),
+        ..wanted(tenant, 0)
+    };
+    let mut records = Records::default();
+    assert_eq!(exhaust(&mut records, &owned("a", "owner:acme")).0, 3);
+    assert_eq!(
+        exhaust(&mut records, &owned("b", "owner:acme")),
+        (0, "orders_per_owner")
+    );
+    assert_eq!(
+        exhaust(&mut records, &owned("c", "owner:globex")),
+        (2, "new_orders")
+    );
+    let names = [
+        owned("a", "owner:acme"),
+        owned("b", "owner:acme"),
+        owned("c", "owner:globex"),
+    ];
+    let plan = rules().plan(
+        &names,
+        &Records::default(),
+        &std::collections::BTreeMap::new(),
+        NOW,
+    );
+    assert_eq!(
+        Vec::from_iter(plan.jobs.iter().map(|job| &*job.1.tenant)),
+        ["a", "c"]
+    );
 }

@@ -20,6 +20,8 @@ pub(super) struct Wanted {
     pub(super) name: String,
     /// Whose budget pays for it.
     pub(super) tenant: Arc<str>,
+    /// The key of that tenant's owner, whose budget pays too.
+    pub(super) owner: Option<Arc<str>>,
     /// Of the unexpired automatic certificate that this router serves for it. The store may not
     /// have that one, as after a change of CA.
     pub(super) served: Option<Validity>,
@@ -33,6 +35,18 @@ impl Wanted {
             not_after: it.not_after,
         });
         stored.or(self.served)
+    }
+
+    /// The tenant and its owner, if it has one.
+    pub(super) fn payers(&self) -> Vec<&str> {
+        std::iter::once(&*self.tenant)
+            .chain(self.owner.as_deref())
+            .collect()
+    }
+
+    /// Who waits for this order before it starts the next one: the owner, or else the tenant.
+    pub(super) fn queue(&self) -> &str {
+        self.owner.as_deref().unwrap_or(&self.tenant)
     }
 
     /// Whether it is one of `acme.dns.names`.
@@ -60,6 +74,7 @@ pub(super) fn wanted(
     let listed = listed.map(|name| Wanted {
         name: name.to_string(),
         tenant: OPERATOR.into(),
+        owner: None,
         served: served(snapshot, name, now),
     });
     let needs_one = |target: &&Arc<RouteTarget>| {
@@ -78,6 +93,11 @@ pub(super) fn wanted(
     let routed = rules.filter(needs_one).map(|it| Wanted {
         name: it.host.to_string(),
         tenant: Arc::clone(&it.upstream.tenant),
+        owner: it
+            .upstream
+            .owner
+            .owner()
+            .map(|owner| Arc::clone(&owner.key)),
         served: served(snapshot, &it.host, now),
     });
     let mut wanted: Vec<Wanted> = listed.chain(routed).collect();
@@ -94,6 +114,7 @@ pub(super) fn abandoned(wanted: &[Wanted], records: &Records) -> Vec<Wanted> {
         .map(|(name, _)| Wanted {
             name: name.clone(),
             tenant: CLEANUP.into(),
+            owner: None,
             served: None,
         })
         .collect()

@@ -5,6 +5,7 @@ mod copy;
 mod instance;
 mod limits;
 pub(super) mod operator;
+mod owner;
 mod policy;
 mod route;
 mod session;
@@ -114,6 +115,9 @@ enum Object {
     /// Manage tenants' traffic limits: list, set, delete
     #[command(subcommand)]
     Limits(limits::LimitsCommand),
+    /// Manage the owners of tenants, whose tenants have one share of the routers: list, set, delete
+    #[command(subcommand)]
+    Owner(owner::OwnerCommand),
     /// Manage the CAs with which endpoints verify routers: get, rotate
     #[command(subcommand)]
     ClientCa(client_ca::ClientCaCommand),
@@ -145,6 +149,7 @@ pub(super) fn registry(args: &RegistryArgs) -> anyhow::Result<u8> {
         Object::Token(command) => token::run(command, connection),
         Object::Zone(command) => zone::run(command, connection),
         Object::Limits(command) => limits::run(command, connection),
+        Object::Owner(command) => owner::run(command, connection),
         Object::ClientCa(command) => client_ca::run(command, connection),
         Object::Copy(args) => copy::run(args, connection.json),
     }

@@ -24,6 +24,7 @@ pub(super) fn order(subject: Subject, target: &RouteTarget, check: &Check) -> He
         endpoints: upstream.endpoints.clone(),
         unhealthy: Arc::clone(unhealthy),
         check: check.clone(),
+        owner: upstream.owner.owner().map(|owner| Arc::clone(&owner.key)),
     })
 }
 

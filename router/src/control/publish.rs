@@ -306,6 +306,11 @@ impl Control {
             .set_registry_limits(limits);
     }
 
+    /// Replaces the owners of tenants, which are given by tenant.
+    pub fn apply_owners(&self, owners: std::collections::BTreeMap<Arc<str>, Arc<str>>) {
+        lock(&self.state).interner.tenants.set_owners(owners);
+    }
+
     /// Takes what the registry says and publishes a snapshot that shares all else with the one
     /// before; none if nothing changes. Routes that do not go with the files are left out, which is
     /// logged once each. Waits for no disk and touches no connection.

@@ -17,6 +17,15 @@ pub fn is_within_share(own: usize, used: usize, capacity: usize) -> bool {
     own < capacity.saturating_sub(used)
 }
 
+/// What counts against the share of a tenant that holds `own` units, while all tenants of its owner hold `of_owner`.
+///
+/// Its own units count an eighth more. So the tenant that holds the most meets the limit first, and leaves the owner's other tenants
+/// about a twentieth of their share: a load test of one cluster does not stop the next.
+#[inline]
+pub(crate) fn charge_with_owner(own: usize, of_owner: usize) -> usize {
+    of_owner + own / 8
+}
+
 /// Sorts `(owner, amount, item)` by what the owner holds up to and including the item. So every owner's first items precede a
 /// large owner's last ones, and cutting off the end leaves a max-min fair allocation. One owner's items keep their order.
 pub fn fair_order<K: Hash + Eq, T>(

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use arc_swap::ArcSwapOption;
 use config::limits::{TenantLimits, TrafficLimits};
 use config::router::Limits;
 
 use super::clients::Clients;
 use super::traffic::TrafficMeter;
-use super::{Limit, Usage};
+use super::{Limit, Owner, Usage};
 
 /// Seconds between two warnings about the same tenant.
 const WARNING_INTERVAL: u64 = 60;
@@ -35,12 +36,16 @@ struct Policy {
     named: BTreeMap<String, TenantLimits>,
     registry: HashMap<Arc<str>, TenantLimits>,
     route_files: HashMap<Arc<str>, TrafficLimits>,
+    per_owner: TrafficLimits,
+    /// By tenant.
+    owners: HashMap<Arc<str>, Arc<Owner>>,
 }
 
 /// One tenant's limits and counters.
 #[derive(Debug)]
 pub struct Tenant {
     name: Arc<str>,
+    owner: ArcSwapOption<Owner>,
     pub(crate) per_tenant: AtomicLimits,
     pub(crate) per_upstream: AtomicLimits,
     pub(crate) usage: Usage,
@@ -72,6 +77,7 @@ impl Tenants {
         }
         let tenant = Arc::new(Tenant {
             name: Arc::clone(name),
+            owner: ArcSwapOption::empty(),
             per_tenant: AtomicLimits::default(),
             per_upstream: AtomicLimits::default(),
             usage: Usage::default(),
@@ -97,12 +103,30 @@ impl Tenants {
             policy.default = router.default_tenant;
             policy.named.clone_from(&router.tenants);
             policy.route_files = route_files;
+            policy.per_owner = router.per_owner;
         });
     }
 
     /// Replaces the limits from the registry.
     pub fn set_registry_limits(&self, limits: HashMap<Arc<str>, TenantLimits>) {
         self.change(|policy| policy.registry = limits);
+    }
+
+    /// Replaces the owners, which are given by tenant. An owner that stays keeps its counters.
+    pub fn set_owners(&self, names: BTreeMap<Arc<str>, Arc<str>>) {
+        self.change(|policy| {
+            let before = std::mem::take(&mut policy.owners).into_values();
+            let mut known: HashMap<_, _> = before
+                .map(|owner| (Arc::clone(&owner.key), owner))
+                .collect();
+            for (tenant, name) in names {
+                let fresh = Owner::new(&name);
+                let owner = known
+                    .entry(Arc::clone(&fresh.key))
+                    .or_insert_with(|| Arc::new(fresh));
+                policy.owners.insert(tenant, Arc::clone(owner));
+            }
+        });
     }
 
     /// Every tenant, sorted by name.
@@ -147,6 +171,13 @@ impl Policy {
         let limits = self.limits(&tenant.name);
         tenant.per_tenant.set(limits.per_tenant);
         tenant.per_upstream.set(limits.per_upstream);
+        let owner = self.owners.get(&tenant.name);
+        if let Some(owner) = owner {
+            owner.limits.set(self.per_owner);
+        }
+        if !tenant.has_owner(owner) {
+            tenant.owner.store(owner.cloned());
+        }
     }
 }
 
@@ -154,6 +185,15 @@ impl Tenant {
     /// Its name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn owner(&self) -> Option<Arc<Owner>> {
+        self.owner.load_full()
+    }
+
+    /// Whether this is its current owner, or it has none and `owner` is `None`.
+    pub(crate) fn has_owner(&self, owner: Option<&Arc<Owner>>) -> bool {
+        self.owner.load().as_ref().map(Arc::as_ptr) == owner.map(Arc::as_ptr)
     }
 
     /// Open connections to its endpoints.

@@ -277,6 +277,10 @@ impl Publish for IntoControl {
         self.control.apply_registry_limits(limits.collect());
     }
 
+    fn owners(&mut self, owners: BTreeMap<Arc<str>, Arc<str>>) {
+        self.control.apply_owners(owners);
+    }
+
     fn reachable(&mut self, reachable: bool) {
         self.metrics
             .registry

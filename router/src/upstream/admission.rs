@@ -1,4 +1,4 @@
-//! Admits requests and connections under the limits of their tenant and upstream.
+//! Admits requests and connections under the limits of their tenant, their upstream and the tenant's owner.
 //!
 //! Each admission is a value that gives back what it took when it is dropped.
 
@@ -16,7 +16,8 @@ use tokio::time::timeout;
 use super::endpoint::Upstream;
 use crate::limits::traffic::{EPOCH, nanoseconds};
 use crate::limits::{
-    Account, Accounts, Budget, Claim, Limit, Shared, Slots, Tenant, Usage, is_within_share,
+    Account, Accounts, Budget, Claim, Limit, Owner, Shared, Slots, Tenant, Usage,
+    charge_with_owner, is_within_share,
 };
 use crate::observe::metrics::Shard;
 use crate::settings::ReloadableSettings;
@@ -25,6 +26,9 @@ use crate::settings::ReloadableSettings;
 const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
 /// Descriptors that other workers may take between a request's wait and its connect.
 const DESCRIPTOR_MARGIN: usize = 8;
+
+/// The levels of configured limits: the tenant, the upstream and the tenant's owner, in that order.
+const LEVELS: usize = 3;
 
 /// The gates of one worker.
 pub(crate) struct Admission {
@@ -52,12 +56,12 @@ pub(crate) struct Admitted {
     _share: Claim,
 }
 
-/// A slot under the configured limits of the tenant and of the upstream, where they are set.
+/// A slot under the configured limits of the tenant, the upstream and the owner, where they are set.
 pub(crate) struct Permit {
     gate: Rc<Gate>,
     resource: Resource,
-    /// Whether a slot of the tenant and of the upstream was taken.
-    taken: [bool; 2],
+    /// Whether a slot was taken at each level.
+    taken: [bool; LEVELS],
 }
 
 #[derive(Clone, Copy)]
@@ -69,6 +73,7 @@ enum Resource {
 /// A file descriptor for a connection to an endpoint.
 pub(crate) struct Descriptor {
     tenant: Arc<Tenant>,
+    owner: Option<Arc<Owner>>,
     worker: Rc<WorkerLoad>,
     /// Descriptors for all endpoints together, when this one was taken.
     capacity: usize,
@@ -94,11 +99,11 @@ impl Admission {
         }))
     }
 
-    /// Forgets the gates that no request holds.
+    /// Forgets the gates that no request holds, and those whose tenant has another owner now.
     pub(crate) fn sweep(&self) {
         self.gates
             .borrow_mut()
-            .retain(|_, gate| Rc::strong_count(gate) > 1);
+            .retain(|_, gate| Rc::strong_count(gate) > 1 && !gate.account.is_outdated());
         self.accounts.sweep();
     }
 }
@@ -119,9 +124,9 @@ impl Gate {
             }
             None => return Err(self.reject(Limit::RequestShare)),
         };
-        let [tenant, upstream] = self.limits();
-        let permit = self.permit(Resource::Request, [tenant.requests, upstream.requests])?;
-        self.take_tokens(tenant.requests_per_second, upstream.requests_per_second)?;
+        let limits = self.limits();
+        let permit = self.permit(Resource::Request, limits.map(|it| it.requests))?;
+        self.take_tokens(limits.map(|it| it.requests_per_second))?;
         self.worker.metrics.requests_open.increment();
         Ok(Admitted {
             permit,
@@ -184,7 +189,7 @@ impl Gate {
         if tenant.is_alone() {
             0
         } else {
-            tenant.sockets()
+            charged_sockets(tenant, self.account.owner())
         }
     }
 
@@ -208,36 +213,53 @@ impl Gate {
         let next = |used| is_within_share(own, used, capacity).then(|| used + 1);
         budget.sockets.fetch_update(Relaxed, Relaxed, next).ok()?;
         tenant.sockets.fetch_add(1, Relaxed);
+        let owner = self.account.owner().cloned();
+        if let Some(owner) = &owner {
+            owner.sockets.fetch_add(1, Relaxed);
+        }
         self.worker.metrics.upstream_connections_open.increment();
         Some(Descriptor {
             tenant: Arc::clone(tenant),
+            owner,
             worker: Rc::clone(&self.worker),
             capacity,
         })
     }
 
-    /// The limits of the tenant and of the upstream.
-    fn limits(&self) -> [TrafficLimits; 2] {
+    /// The limits at each level.
+    fn limits(&self) -> [TrafficLimits; LEVELS] {
         let Upstream { owner, limits, .. } = &*self.upstream;
         [
             owner.per_tenant.get(),
             owner.per_upstream.get().lowest(*limits),
+            self.account
+                .owner()
+                .map(|it| it.limits.get())
+                .unwrap_or_default(),
         ]
+    }
+
+    /// The counters of a level at which a limit is set.
+    fn usage_at(&self, level: usize) -> &Usage {
+        match self.account.owner() {
+            Some(owner) if level == LEVELS - 1 => &owner.usage,
+            _ => self.upstream.usage_at(level),
+        }
     }
 
     fn permit(
         self: &Rc<Self>,
         resource: Resource,
-        limits: [Option<u32>; 2],
+        limits: [Option<u32>; LEVELS],
     ) -> Result<Permit, Limit> {
         let mut permit = Permit {
             gate: Rc::clone(self),
             resource,
-            taken: [false; 2],
+            taken: [false; LEVELS],
         };
         for (level, limit) in limits.into_iter().enumerate() {
             let Some(limit) = limit else { continue };
-            permit.taken[level] = resource.slots(self.upstream.usage_at(level)).take(limit);
+            permit.taken[level] = resource.slots(self.usage_at(level)).take(limit);
             if !permit.taken[level] {
                 return Err(self.reject(resource.limits()[level]));
             }
@@ -245,20 +267,28 @@ impl Gate {
         Ok(permit)
     }
 
-    fn take_tokens(&self, of_tenant: Option<u32>, of_upstream: Option<u32>) -> Result<(), Limit> {
-        if of_tenant.is_none() && of_upstream.is_none() {
+    /// Takes a token at every level that has a rate, or at none.
+    fn take_tokens(&self, rates: [Option<u32>; LEVELS]) -> Result<(), Limit> {
+        // The narrowest limit comes first, so that a flood of one upstream touches no wider bucket.
+        const ORDER: [(usize, Limit); LEVELS] = [
+            (1, Limit::UpstreamRate),
+            (0, Limit::TenantRate),
+            (2, Limit::OwnerRate),
+        ];
+        if rates == [None; LEVELS] {
             return Ok(());
         }
         let now = nanoseconds();
-        let bucket = |level| &self.upstream.usage_at(level).rate;
-        if of_upstream.is_some_and(|rate| !bucket(1).take(rate, now)) {
-            return Err(self.reject(Limit::UpstreamRate));
-        }
-        if of_tenant.is_some_and(|rate| !bucket(0).take(rate, now)) {
-            if let Some(rate) = of_upstream {
-                bucket(1).refund(rate);
+        for (position, (level, limit)) in ORDER.into_iter().enumerate() {
+            if rates[level].is_none_or(|rate| self.usage_at(level).rate.take(rate, now)) {
+                continue;
             }
-            return Err(self.reject(Limit::TenantRate));
+            for (earlier, _) in &ORDER[..position] {
+                if let Some(rate) = rates[*earlier] {
+                    self.usage_at(*earlier).rate.refund(rate);
+                }
+            }
+            return Err(self.reject(limit));
         }
         Ok(())
     }
@@ -278,6 +308,14 @@ impl Gate {
     }
 }
 
+/// The connections to endpoints that count against a tenant's share.
+fn charged_sockets(tenant: &Tenant, owner: Option<&Arc<Owner>>) -> usize {
+    let own = tenant.sockets();
+    owner.map_or(own, |owner| {
+        charge_with_owner(own, owner.sockets.load(Relaxed))
+    })
+}
+
 impl Resource {
     fn slots(self, usage: &Usage) -> &Slots {
         match self {
@@ -286,11 +324,19 @@ impl Resource {
         }
     }
 
-    /// What is exceeded at the tenant and at the upstream.
-    fn limits(self) -> [Limit; 2] {
+    /// What is exceeded at each level.
+    fn limits(self) -> [Limit; LEVELS] {
         match self {
-            Self::Request => [Limit::TenantRequests, Limit::UpstreamRequests],
-            Self::Connection => [Limit::TenantConnections, Limit::UpstreamConnections],
+            Self::Request => [
+                Limit::TenantRequests,
+                Limit::UpstreamRequests,
+                Limit::OwnerRequests,
+            ],
+            Self::Connection => [
+                Limit::TenantConnections,
+                Limit::UpstreamConnections,
+                Limit::OwnerConnections,
+            ],
         }
     }
 }
@@ -318,7 +364,11 @@ impl Descriptor {
     /// its share, since one worker cannot use the idle connections of another.
     pub(super) fn may_idle(&self) -> bool {
         let used = self.worker.budget.sockets.load(Relaxed);
-        is_within_share(2 * self.tenant.sockets(), used, self.capacity)
+        is_within_share(
+            2 * charged_sockets(&self.tenant, self.owner.as_ref()),
+            used,
+            self.capacity,
+        )
     }
 }
 
@@ -330,10 +380,8 @@ impl Drop for Admitted {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        for level in (0..2).filter(|level| self.taken[*level]) {
-            self.resource
-                .slots(self.gate.upstream.usage_at(level))
-                .release();
+        for level in (0..LEVELS).filter(|level| self.taken[*level]) {
+            self.resource.slots(self.gate.usage_at(level)).release();
         }
     }
 }
@@ -341,6 +389,9 @@ impl Drop for Permit {
 impl Drop for Descriptor {
     fn drop(&mut self) {
         self.tenant.sockets.fetch_sub(1, Relaxed);
+        if let Some(owner) = &self.owner {
+            owner.sockets.fetch_sub(1, Relaxed);
+        }
         self.worker.budget.sockets.fetch_sub(1, Relaxed);
         self.worker.metrics.upstream_connections_open.decrement();
     }

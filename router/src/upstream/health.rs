@@ -63,6 +63,8 @@ pub struct CheckedRoute {
     pub unhealthy: Arc<Unhealthy>,
     /// How it is checked.
     pub check: Check,
+    /// The key of its tenant's owner, whose tenants have one share of the checks in progress.
+    pub owner: Option<Arc<str>>,
 }
 
 /// What is to be checked from now on.

@@ -1,7 +1,6 @@
 //! A worker's client connections, and which of them end when connections or buffer memory run out.
 
 use std::cmp::Reverse;
-use std::rc::Rc;
 use std::time::Duration;
 
 use super::{ClientSocket, READ_BYTES};
@@ -154,7 +153,7 @@ impl Connections {
         spare.sort_unstable_by_key(|(_, _, mark, from)| {
             Reverse((*from > now, mark.is_none(), *from))
         });
-        let mut ranked = fair_order(spare.iter().map(|it| (Rc::as_ptr(&it.0), 1, it)));
+        let mut ranked = fair_order(spare.iter().map(|it| (it.0.share_id(), 1, it)));
         // A new connection is safe, unless a tenant's new connections crowd out its neighbours.
         let crowd = (spare.len() / 2).max(2);
         ranked.retain(|(held, (account, .., from))| {

@@ -11,9 +11,13 @@ use crate::single_router::{command, edge, put};
 
 /// Opens a watch, and returns it with the status of its response.
 fn watch(edge: &Edge) -> (Connection, String) {
-    let mut client = edge.connect(HOST).unwrap();
+    watch_host(edge, HOST)
+}
+
+fn watch_host(edge: &Edge, host: &str) -> (Connection, String) {
+    let mut client = edge.connect(host).unwrap();
     client
-        .send(format!("GET /watch HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
+        .send(format!("GET /watch HTTP/1.1\r\nHost: {host}\r\n\r\n"))
         .unwrap();
     let head = client.take_through(b"\r\n\r\n").unwrap();
     (client, String::from_utf8_lossy(&head[9..12]).into_owned())
@@ -108,4 +112,66 @@ fn limits_are_validated_and_kept_with_the_last_known_routes() {
             .is_ok_and(|it| it.contains("limits/globex"))
     })
     .unwrap();
+}
+
+#[test]
+fn the_tenants_of_one_owner_have_one_share_and_one_limit() {
+    let mut edge = edge("registry-owners");
+    edge.more += "limits: {connections: 40}\n";
+    let backend = Backend::hanging(edge.port(9001)).unwrap();
+    let router = edge.start().unwrap();
+    let host = |tenant: &str| format!("{tenant}.acme.example.org");
+    for tenant in ["k1", "k2", "k3", "other"] {
+        put(
+            &edge,
+            &format!("/v1/zones/{tenant}/{}", host(tenant)),
+            &json!({"addresses": [backend.address().ip()]}),
+        );
+        put(
+            &edge,
+            &format!("/v1/routes/{}?tenant={tenant}", host(tenant)),
+            &json!({"endpoints": [backend.address()]}),
+        );
+    }
+    for tenant in ["k1", "k2", "k3"] {
+        assert!(
+            command(
+                &edge,
+                "operator/ops",
+                &format!("owner set {tenant} acme/corp")
+            )
+            .status
+            .success()
+        );
+    }
+    for line in ["owner set k1 nobody", "owner delete k1"] {
+        assert_eq!(
+            command(&edge, "tenant/k1", line).status.code(),
+            Some(1),
+            "{line}"
+        );
+    }
+    let own = command(&edge, "tenant/k1", "owner list --json").stdout;
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&own).unwrap(),
+        json!([{"tenant": "k1", "owner": "acme/corp"}])
+    );
+    drop(router);
+
+    let hold_all = |edge: &Edge, tenant| {
+        let watches = std::iter::repeat_with(|| watch_host(edge, &host(tenant)));
+        Vec::from_iter(watches.take_while(|(_, status)| status == "200"))
+    };
+    for (limits, expected) in [
+        ("connections: 40", [19, 1, 1, 10]),
+        ("connections: 40, per_owner: {requests: 4}", [4, 0, 0, 18]),
+    ] {
+        edge.more = edge.more.replace("connections: 40", limits);
+        let router = edge.start().unwrap();
+        router
+            .wait_for_metric("router_registry_routes ", 4)
+            .unwrap();
+        let held = ["k1", "k2", "k3", "other"].map(|tenant| hold_all(&edge, tenant));
+        assert_eq!(held.each_ref().map(Vec::len), expected);
+    }
 }

@@ -193,3 +193,25 @@ fn a_tunnel_carries_everything_to_its_endpoint_and_nothing_to_the_next_holder_of
         .unwrap();
     assert_eq!(echo.connections(), before);
 }
+
+#[test]
+fn a_port_in_quarantine_goes_only_to_another_tenant_of_the_same_owner() {
+    let edge = edge();
+    let _router = edge.start().unwrap();
+    for (tenant, owner) in [("k1", "acme"), ("k2", "acme"), ("k3", "globex")] {
+        run(
+            &edge,
+            "operator/ops",
+            &format!("owner set {tenant} {owner}"),
+        );
+        lease_names(&edge, tenant);
+    }
+    assert_eq!(lease(&edge, "k1", json!({})), json!([2000]));
+    run(&edge, "operator/ops", "zone delete k1 tcp:2000");
+    run(&edge, "operator/ops", "owner delete k1");
+    assert_eq!(
+        lease(&edge, "k3", json!({"port": 2000})),
+        "port-unavailable"
+    );
+    assert_eq!(lease(&edge, "k2", json!({})), json!([2000]));
+}

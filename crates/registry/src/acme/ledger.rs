@@ -65,21 +65,21 @@ impl<'a> Ledger<'a> {
     }
 
     /// The current records that a decision on one name needs: the account, all orders, the name, the
-    /// pauses, and the budgets of its tenant and of all tenants.
+    /// pauses, the budgets of `payers`, and that of all tenants.
     ///
     /// # Errors
     /// The store fails, or has a newer format.
-    pub async fn read(&self, name: &str, tenant: &str) -> Result<Records, LedgerError> {
+    pub async fn read(&self, name: &str, payers: &[&str]) -> Result<Records, LedgerError> {
         let keys = &self.empty.keys;
-        let ranges = [
+        let mut ranges = vec![
             Range::key(STORE_FORMAT),
             Range::key(&keys.account),
             Range::key(&keys.pauses),
             Range::prefix(ACME_ORDERS),
             Range::key(&format!("{}{name}", keys.names)),
-            Range::key(&format!("{}{tenant}", keys.budgets)),
-            Range::key(&format!("{}{ALL_TENANTS}", keys.budgets)),
         ];
+        let payers = payers.iter().chain(&[ALL_TENANTS]);
+        ranges.extend(payers.map(|payer| Range::key(&format!("{}{payer}", keys.budgets))));
         let listing = self.store.read(&ranges).await?;
         let is_unknown = |it: &KeyValue| it.key == STORE_FORMAT && !keys::knows_format(&it.value);
         if listing.entries.iter().any(is_unknown) {

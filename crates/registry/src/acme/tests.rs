@@ -47,7 +47,7 @@ fn issued(not_after: u64) -> Name {
 }
 
 async fn put(ledger: &Ledger<'_>, name: &str, record: Name) {
-    let read = ledger.read(name, "shop").await.unwrap();
+    let read = ledger.read(name, &["shop"]).await.unwrap();
     let change = [Change::Name(name, record)];
     assert!(ledger.write(&read, &change).await.unwrap());
 }
@@ -89,15 +89,15 @@ async fn one_router_gets_the_lock_of_a_name() {
     let (_folder, store) = store().await;
     let ledger = Ledger::new(&store, CA);
     let lock = async |read| ledger.lock(read, NAME, &order(), &[]).await.unwrap();
-    let before = ledger.read(NAME, "shop").await.unwrap();
+    let before = ledger.read(NAME, &["shop"]).await.unwrap();
     let first = lock(&before).await.unwrap();
-    let during = ledger.read(NAME, "shop").await.unwrap();
+    let during = ledger.read(NAME, &["shop"]).await.unwrap();
     assert!(lock(&before).await.is_none() && lock(&during).await.is_none());
 
     put(&ledger, NAME, issued(DAY)).await;
     ledger.unlock(first).await;
     assert!(lock(&before).await.is_none(), "it missed the certificate");
-    let after = ledger.read(NAME, "shop").await.unwrap();
+    let after = ledger.read(NAME, &["shop"]).await.unwrap();
     assert!(lock(&after).await.is_some());
 }
 
@@ -107,7 +107,7 @@ async fn each_ca_has_its_own_names_and_all_are_read_in_pages() {
     let ledger = Ledger::new(&store, CA);
     let names: Vec<String> = (0..600).map(|it| format!("{it}.example.org")).collect();
     for some in names.chunks(100) {
-        let read = ledger.read(NAME, "shop").await.unwrap();
+        let read = ledger.read(NAME, &["shop"]).await.unwrap();
         let changes = some.iter().map(|it| Change::Name(it, Name::default()));
         let changes: Vec<_> = changes.collect();
         assert!(ledger.write(&read, &changes).await.unwrap());
@@ -131,7 +131,7 @@ async fn a_record_of_a_newer_version_is_neither_replaced_nor_pruned() {
     };
     store.commit(&newer).await.unwrap();
     ledger.prune(100 * DAY).await.unwrap();
-    let read = ledger.read(NAME, "shop").await.unwrap();
+    let read = ledger.read(NAME, &["shop"]).await.unwrap();
     assert!(read.is_frozen(NAME));
     let written = ledger.write(&read, &[Change::Name(NAME, issued(1))]).await;
     assert!(matches!(written, Err(LedgerError::Frozen(_))));
@@ -158,7 +158,7 @@ async fn a_copy_carries_the_records_and_the_view_ignores_them() {
         key: keys().seal(REGISTRATION, b"key").unwrap(),
         email: None,
     };
-    let read = ledger.read(NAME, "shop").await.unwrap();
+    let read = ledger.read(NAME, &["shop"]).await.unwrap();
     let change = [Change::Account(Some(account.clone()))];
     let lock = ledger.lock(&read, NAME, &order(), &change).await.unwrap();
     assert!(lock.is_some());
@@ -209,13 +209,13 @@ async fn an_unfinished_order_and_a_pause_are_stored_and_not_pruned() {
         error: "busy".to_owned(),
     };
     let pauses = Delays::from([(Ca::Primary, pause)]);
-    let read = ledger.read(NAME, "shop").await.unwrap();
+    let read = ledger.read(NAME, &["shop"]).await.unwrap();
     let changes = [
         Change::Name(NAME, record.clone()),
         Change::Pauses(pauses.clone()),
     ];
     assert!(ledger.write(&read, &changes).await.unwrap());
     ledger.prune(100 * DAY).await.unwrap();
-    let read = ledger.read(NAME, "shop").await.unwrap();
+    let read = ledger.read(NAME, &["shop"]).await.unwrap();
     assert_eq!((read.name(NAME), read.pauses), (record, pauses));
 }

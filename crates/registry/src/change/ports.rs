@@ -13,6 +13,10 @@ use crate::problem::{Problem, reason};
 use crate::record::{ReleasedPort, Zone};
 use crate::shared::RouteRegistry;
 use crate::store::{KeyValue, Put, Revision, Transaction};
+use crate::view::Owners;
+
+/// Once this fraction of the pool is in quarantine because of one owner, its tenants reuse those ports.
+const QUARANTINE_SHARE_DIVISOR: usize = 20;
 
 /// A request for a port from the pool.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +45,7 @@ pub async fn lease_port(
     let _turn = registry.locks.take(tenant).await?;
     let model = keys::zone(tenant, like);
     let ranges = [keys::all_zones(), keys::released_ports()];
+    let owner = PortOwner::of(tenant, registry.view().owners());
     let outcome = transact(registry, &ranges, |listing| {
         let Some(zone) = listing.entries.iter().find(|it| it.key == model) else {
             return Err(Problem::not_found(format!(
@@ -58,7 +63,7 @@ pub async fn lease_port(
                 .file_conflict(&HostMatch::of_port(port), tenant, false)
                 .is_some()
         };
-        let Some(port) = pool.choose(lease, is_in_a_file)? else {
+        let Some(port) = pool.choose(lease, owner.as_ref(), is_in_a_file)? else {
             return Ok(Decision::Nothing((own, None)));
         };
         own.push(port);
@@ -85,9 +90,10 @@ pub async fn lease_port(
 }
 
 /// The record that starts a port's quarantine.
-pub(super) fn release(tenant: &str, port: u16) -> Put {
+pub(super) fn release(tenant: &str, owner: Option<String>, port: u16) -> Put {
     let record = ReleasedPort {
         tenant: tenant.to_owned(),
+        owner,
         at: unix_seconds(SystemTime::now()),
     };
     Put {
@@ -99,7 +105,27 @@ pub(super) fn release(tenant: &str, port: u16) -> Put {
     }
 }
 
+/// The owner of the tenant that asks for a port.
+struct PortOwner {
+    name: String,
+    tenants: BTreeSet<String>,
+}
+
+impl PortOwner {
+    fn of(tenant: &str, owners: &Owners) -> Option<Self> {
+        let name = owners.of(tenant)?;
+        Some(Self {
+            name: name.to_owned(),
+            tenants: owners.tenants(name).map(str::to_owned).collect(),
+        })
+    }
+}
+
 /// Who has, or had, each port. Pure.
+///
+/// An owner is charged for the ports that its tenants hold, and for those that they have released until the quarantine ends. It gets a
+/// further port only while it is charged for fewer than are free, or for fewer than `ports_per_tenant`. The quarantine protects an
+/// owner's clients from other owners, so its own tenants may take those ports, and a tenant's churn never meets the limit.
 pub(super) struct Pool<'a> {
     settings: &'a TcpPorts,
     holders: BTreeMap<u16, &'a str>,
@@ -141,7 +167,10 @@ impl<'a> Pool<'a> {
     }
 
     fn quarantined_until(&self, tenant: &str, port: u16) -> Option<u64> {
-        let released = self.released.get(&port).filter(|it| it.tenant != tenant)?;
+        self.end_of_quarantine(self.released.get(&port).filter(|it| it.tenant != tenant)?)
+    }
+
+    fn end_of_quarantine(&self, released: &ReleasedPort) -> Option<u64> {
         let end = released
             .at
             .saturating_add(self.settings.quarantine.as_secs());
@@ -157,10 +186,33 @@ impl<'a> Pool<'a> {
         own.map(|it| *it.0).collect()
     }
 
+    /// Fails if an owner is charged for its whole share of the pool.
+    fn check_share(
+        &self,
+        owner: &PortOwner,
+        quarantined: usize,
+        free: usize,
+    ) -> Result<(), Problem> {
+        let is_own = |(port, tenant): &(&u16, &&str)| {
+            owner.tenants.contains(**tenant)
+                && self.settings.pool.is_some_and(|pool| pool.contains(**port))
+        };
+        let charged = self.holders.iter().filter(is_own).count() + quarantined;
+        if charged < free.max(self.settings.ports_per_tenant.into()) {
+            return Ok(());
+        }
+        let detail = format!(
+            "{} already has {charged} TCP ports in all, which is its share of the pool: reuse one, or ask the operator to extend `tcp.pool`",
+            owner.name
+        );
+        Err(Problem::conflict(reason::TOO_MANY_PORTS, detail))
+    }
+
     /// `None` if the tenant already has what it asks for.
     fn choose(
         &self,
         lease: Lease<'_>,
+        owner: Option<&PortOwner>,
         is_in_a_file: impl Fn(u16) -> bool,
     ) -> Result<Option<u16>, Problem> {
         let own = self.ports_of(lease.tenant);
@@ -184,6 +236,26 @@ impl<'a> Pool<'a> {
             return Err(Problem::conflict(reason::TOO_MANY_PORTS, detail));
         }
         let is_free = |port| !self.holders.contains_key(&port) && !is_in_a_file(port);
+        let mut quarantined = Vec::new();
+        let mut free_count = 0;
+        for port in (pool.first..=pool.last).filter(|port| is_free(*port)) {
+            match self
+                .released
+                .get(&port)
+                .filter(|it| self.end_of_quarantine(it).is_some())
+            {
+                None => free_count += 1,
+                Some(released)
+                    if owner.is_some_and(|owner| released.owner.as_ref() == Some(&owner.name)) =>
+                {
+                    quarantined.push((released.tenant != lease.tenant, released.at, port));
+                }
+                Some(_) => {}
+            }
+        }
+        let share = owner.map_or(Ok(()), |owner| {
+            self.check_share(owner, quarantined.len(), free_count)
+        });
         if let Some(port) = lease.port {
             if !pool.contains(port) {
                 return Err(unavailable(format!(
@@ -195,10 +267,21 @@ impl<'a> Pool<'a> {
                     "port {port} belongs to another tenant"
                 )));
             }
-            return self
-                .check_quarantine(lease.tenant, port)
-                .map(|()| Some(port));
+            if quarantined.iter().all(|(.., own)| *own != port) {
+                self.check_quarantine(lease.tenant, port)?;
+                share?;
+            }
+            return Ok(Some(port));
         }
+        // A deleted cluster may be restored, and should then get its ports back. So another tenant takes them only if it has to.
+        let pool_size = usize::from(pool.last - pool.first) + 1;
+        let must_reuse = share.is_err()
+            || free_count == 0
+            || quarantined.len() > pool_size / QUARANTINE_SHARE_DIVISOR;
+        if let Some((.., port)) = quarantined.iter().min().filter(|_| must_reuse) {
+            return Ok(Some(*port));
+        }
+        share?;
         // The tenant's own former ports come first, then those that nobody has had, then the longest unused.
         let rank = |port| match self.released.get(&port) {
             Some(it) if it.tenant == lease.tenant => (0, 0, port),
@@ -232,6 +315,96 @@ mod tests {
     const QUARANTINE: u64 = 10;
     const IN_A_FILE: u16 = 12;
 
+    fn default_settings() -> TcpPorts {
+        TcpPorts {
+            ports: Vec::new(),
+            pool: Some(PortRange {
+                first: 20_000,
+                last: 20_999,
+            }),
+            ports_per_tenant: 5,
+            quarantine: Duration::from_secs(7 * 86_400),
+        }
+    }
+
+    /// The names of an owner's clusters.
+    fn clusters(owner: &str, count: usize) -> PortOwner {
+        PortOwner {
+            name: owner.to_owned(),
+            tenants: (0..count)
+                .map(|number| format!("{owner}-{number:03}"))
+                .collect(),
+        }
+    }
+
+    /// Leases ports until the tenant is refused, and returns them.
+    fn lease_all<'a>(pool: &mut Pool<'a>, owner: &PortOwner, tenant: &'a str) -> Vec<u16> {
+        let like = HostMatch::of_port(1);
+        let lease = Lease {
+            tenant,
+            like: &like,
+            port: None,
+            up_to: None,
+        };
+        while let Ok(Some(port)) = pool.choose(lease, Some(owner), |_| false) {
+            pool.holders.insert(port, tenant);
+            pool.released.remove(&port);
+        }
+        pool.ports_of(tenant)
+    }
+
+    #[test]
+    fn an_owner_gets_at_most_half_of_the_ports_that_others_leave() {
+        let settings = default_settings();
+        let owners = ["a", "b", "c", "d"].map(|name| clusters(name, 110));
+        let mut pool = Pool::of(&[], &settings, 0);
+        let leased = owners.each_ref().map(|owner| {
+            let ports = owner
+                .tenants
+                .iter()
+                .map(|tenant| lease_all(&mut pool, owner, tenant).len());
+            ports.sum::<usize>()
+        });
+        assert_eq!(leased, [500, 250, 125, 63]);
+    }
+
+    #[test]
+    fn a_pipeline_reuses_its_quarantined_ports_and_is_never_refused() {
+        let settings = default_settings();
+        let owner = clusters("a", 20 + 140);
+        let mut pool = Pool::of(&[], &settings, 0);
+        for (number, tenant) in owner.tenants.iter().enumerate() {
+            let ports = lease_all(&mut pool, &owner, tenant);
+            assert_eq!(ports.len(), 5);
+            // Twenty clusters stay, and ten a day come and go.
+            for port in ports.into_iter().filter(|_| number >= 20) {
+                pool.holders.remove(&port);
+                let released = ReleasedPort {
+                    tenant: tenant.clone(),
+                    owner: Some(owner.name.clone()),
+                    at: pool.now,
+                };
+                pool.released.insert(port, released);
+            }
+            pool.now += 8640;
+        }
+        assert!(pool.released.len() <= 55, "{}", pool.released.len());
+        let other = clusters("b", 1);
+        let like = HostMatch::of_port(1);
+        let newest = pool
+            .released
+            .iter()
+            .max_by_key(|it| it.1.at)
+            .map(|it| *it.0);
+        let lease = Lease {
+            tenant: "b-000",
+            like: &like,
+            port: newest,
+            up_to: None,
+        };
+        pool.choose(lease, Some(&other), |_| false).unwrap_err();
+    }
+
     proptest! {
         #[test]
         fn no_order_of_leases_and_releases_gives_a_port_to_two_tenants_within_the_quarantine(
@@ -246,7 +419,7 @@ mod tests {
                 let own = pool.ports_of(tenant);
                 if let (true, Some(&port)) = (releases, own.first()) {
                     pool.holders.remove(&port);
-                    pool.released.insert(port, ReleasedPort { tenant: tenant.to_owned(), at: pool.now });
+                    pool.released.insert(port, ReleasedPort { tenant: tenant.to_owned(), owner: None, at: pool.now });
                     continue;
                 }
                 let may_have = |it: u16| {
@@ -254,7 +427,7 @@ mod tests {
                         && !pool.holders.contains_key(&it)
                         && pool.released.get(&it).is_none_or(|it| it.tenant == tenant || pool.now - it.at >= QUARANTINE)
                 };
-                match pool.choose(Lease { tenant, like: &like, port, up_to: None }, |it| it == IN_A_FILE) {
+                match pool.choose(Lease { tenant, like: &like, port, up_to: None }, None, |it| it == IN_A_FILE) {
                     Ok(Some(port)) => {
                         prop_assert!(may_have(port));
                         pool.holders.insert(port, tenant);

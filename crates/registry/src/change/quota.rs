@@ -16,6 +16,9 @@ use crate::shared::RouteRegistry;
 use crate::store::Revision;
 use crate::view::{Usage, View};
 
+/// An owner's tenants may store twice `bytes_per_tenant` together, and at least twice its default.
+const MIN_OWNER_BYTES: usize = 128 << 20;
+
 /// What one tenant may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
@@ -78,6 +81,10 @@ pub(super) fn make_room(
         bytes: added.bytes.saturating_sub(given_back),
     };
     check(quota, view.usage(tenant).plus(has), adds)?;
+    if let Some(owner) = view.owners().of(tenant) {
+        let stored = view.owners().tenants(owner).map(|it| view.usage(it).bytes);
+        check_owner(quota, stored.sum::<usize>() + has.bytes, adds.bytes)?;
+    }
     Ok(added)
 }
 
@@ -125,6 +132,17 @@ fn check(quota: Quota, has: Usage, added: Usage) -> Result<(), Problem> {
         return Err(Problem::conflict(reason::TOO_MUCH_DATA, detail));
     }
     Ok(())
+}
+
+fn check_owner(quota: Quota, stored_bytes: usize, added_bytes: usize) -> Result<(), Problem> {
+    let limit = MIN_OWNER_BYTES.max(2 * quota.bytes);
+    if added_bytes == 0 || stored_bytes + added_bytes <= limit {
+        return Ok(());
+    }
+    let detail = format!(
+        "the routes and instances of all tenants of this owner use {stored_bytes} bytes, and the limit is {limit}: remove some routes"
+    );
+    Err(Problem::conflict(reason::TOO_MUCH_DATA, detail))
 }
 
 /// What a source adds to what the view has; nothing where it takes the place of as much.
@@ -241,4 +259,22 @@ fn check_endpoints(
         after.len()
     );
     Err(Problem::conflict(reason::TOO_MANY_ENDPOINTS, detail).about(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_owner_stores_twice_a_tenants_bytes_and_can_always_shrink() {
+        let quota = |bytes| Quota {
+            routes: 1,
+            instances: 1,
+            bytes,
+        };
+        check_owner(quota(1 << 20), (128 << 20) - 1, 1).unwrap();
+        check_owner(quota(64 << 20), 128 << 20, 1).unwrap_err();
+        check_owner(quota(64 << 20), 256 << 20, 0).unwrap();
+        check_owner(quota(256 << 20), 256 << 20, 1).unwrap();
+    }
 }

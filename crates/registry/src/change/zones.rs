@@ -140,6 +140,7 @@ pub async fn delete_zone(
     spare_routes(registry, change, None).await?;
     let key = keys::zone(tenant, pattern);
     let ranges = [Range::key(&key)];
+    let owner = registry.view().owners().of(tenant).map(str::to_owned);
     let (revision, deleted) = transact(registry, &ranges, |listing| {
         let known = listing.entries.first();
         if known.is_none() {
@@ -148,7 +149,11 @@ pub async fn delete_zone(
         check(change.expect, known)?;
         let transaction = Transaction {
             present: vec![key.clone()],
-            puts: Vec::from_iter(pattern.port().map(|it| ports::release(tenant, it))),
+            puts: Vec::from_iter(
+                pattern
+                    .port()
+                    .map(|it| ports::release(tenant, owner.clone(), it)),
+            ),
             deletes: vec![key.clone()],
             ..Transaction::default()
         };

@@ -37,7 +37,9 @@ pub fn inventory<'a>(keys: impl IntoIterator<Item = &'a str>) -> Inventory {
             Some(Key::Token(_)) => found.tokens += 1,
             Some(Key::Limits(_)) => found.limits += 1,
             Some(Key::AcmeName) => found.acme_names += 1,
-            Some(Key::Acme | Key::ClientCa | Key::EtcdUsers | Key::ReleasedPort(_)) => {}
+            Some(
+                Key::Acme | Key::ClientCa | Key::Owner(_) | Key::EtcdUsers | Key::ReleasedPort(_),
+            ) => {}
             None => found.others += 1,
             Some(
                 Key::TicketSecrets

@@ -87,7 +87,7 @@ pub(super) fn plan<'a>(entries: &'a [KeyValue], before: &[KeyValue]) -> Plan<'a>
 fn order(entry: &KeyValue) -> (u8, Revision) {
     let rank = match Key::parse(&entry.key) {
         Some(Key::StoreFormat | Key::StoreId | Key::SecretsSerial) => 0,
-        Some(Key::Zone { .. } | Key::ReleasedPort(_) | Key::Limits(_)) => 1,
+        Some(Key::Zone { .. } | Key::ReleasedPort(_) | Key::Limits(_) | Key::Owner(_)) => 1,
         Some(Key::Token(_)) => 2,
         None | Some(Key::Acme | Key::AcmeName | Key::ClientCa | Key::EtcdUsers) => 3,
         Some(Key::TicketSecrets | Key::TicketFresh) => 4,

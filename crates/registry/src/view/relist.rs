@@ -53,6 +53,7 @@ impl View {
             changes.hosts.extend(held.map(|it| HostKey::clone(it)));
         }
         changes.limits = fresh.limits != self.limits;
+        changes.owners = fresh.owners != self.owners;
         changes.store_id = fresh.store_id != self.store_id;
         fresh.listed = self.listed + 1;
         fresh.void = match fresh.revision < self.revision {

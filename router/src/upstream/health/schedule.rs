@@ -8,7 +8,7 @@ use config::route::HostMatch;
 use registry_client::types::Check;
 
 use super::{CheckedRoute, HealthUpdate, MOST_AT_ONCE, Subject, Unhealthy};
-use crate::limits::is_within_share;
+use crate::limits::{charge_with_owner, is_within_share};
 use crate::upstream::Endpoint;
 
 /// First checks are spread over this much, in milliseconds, or over the interval if that is less:
@@ -30,9 +30,17 @@ pub(super) struct Schedule {
     /// Tenants that may have a check made, each with when its first one is due.
     turns: BTreeSet<(u64, Arc<str>)>,
     /// Whose checks are under way. Their endpoints may be gone meanwhile.
-    under_way: HashMap<u64, Arc<str>>,
+    under_way: HashMap<u64, Payers>,
+    /// The number of checks under way, by owner.
+    of_owners: HashMap<Arc<str>, usize>,
     last_id: u64,
     unhealthy: u64,
+}
+
+/// Whose shares a check uses.
+struct Payers {
+    tenant: Arc<str>,
+    owner: Option<Arc<str>>,
 }
 
 /// The checks of one tenant.
@@ -41,6 +49,7 @@ struct Tenant {
     /// When which endpoint is due. Those under way are not in it.
     due: BTreeSet<(u64, u64)>,
     under_way: usize,
+    owner: Option<Arc<str>>,
     /// When its token bucket is full again.
     refilled: u64,
 }
@@ -49,6 +58,7 @@ struct Tenant {
 struct Checked {
     spec: Arc<Spec>,
     endpoint: Arc<Endpoint>,
+    owner: Option<Arc<str>>,
     unhealthy: Arc<Unhealthy>,
     index: usize,
     /// When its next check is or was due.
@@ -127,7 +137,11 @@ impl Schedule {
             tenant.refilled = tenant.refilled.max(now) + 1000 / PER_SECOND;
             tenant.due.pop_first()
         })?;
-        self.under_way.insert(id, tenant);
+        let owner = self.tenants[&tenant].owner.clone();
+        if let Some(owner) = &owner {
+            *self.of_owners.entry(Arc::clone(owner)).or_default() += 1;
+        }
+        self.under_way.insert(id, Payers { tenant, owner });
         let checked = self.endpoints.get(&id)?;
         Some(Job {
             id,
@@ -143,31 +157,44 @@ impl Schedule {
 
     fn next_turn(&self) -> Option<&(u64, Arc<str>)> {
         let has_room = |name| {
-            is_within_share(
-                self.tenants[name].under_way,
-                self.under_way.len(),
-                MOST_AT_ONCE,
-            )
+            let tenant: &Tenant = &self.tenants[name];
+            let of_owner = tenant
+                .owner
+                .as_ref()
+                .and_then(|owner| self.of_owners.get(owner));
+            let charge = of_owner.map_or(tenant.under_way, |all| {
+                charge_with_owner(tenant.under_way, *all)
+            });
+            is_within_share(charge, self.under_way.len(), MOST_AT_ONCE)
         };
-        // Only tenants with checks in progress are skipped, so the search is short.
-        self.turns
-            .iter()
-            .take(MOST_AT_ONCE)
-            .find(|(_, name)| has_room(&**name))
+        if self.under_way.len() >= MOST_AT_ONCE {
+            return None;
+        }
+        // Only tenants with checks in progress and the others of their owners are skipped, so the search is short.
+        self.turns.iter().find(|(_, name)| has_room(&**name))
     }
 
     /// Takes the answer of a check, and says what that changed. The next one is due an interval
     /// after this one was; what is late by more than that is left out.
     pub(super) fn finished(&mut self, id: u64, passed: bool, now: u64) -> Option<Change> {
-        if let Some(tenant) = self.under_way.remove(&id) {
-            self.change(&tenant, |tenant| tenant.under_way -= 1);
+        if let Some(Payers { tenant, owner }) = &self.under_way.remove(&id) {
+            self.change(tenant, |tenant| tenant.under_way -= 1);
+            if let Some(owner) = owner
+                && let Some(count) = self.of_owners.get_mut(owner)
+            {
+                *count -= 1;
+                if *count == 0 {
+                    self.of_owners.remove(owner);
+                }
+            }
         }
         // The route may be gone meanwhile.
         let checked = self.endpoints.get_mut(&id)?;
         let at = (checked.at + checked.spec.interval()).max(now);
         checked.at = at;
         let tenant = Arc::clone(&checked.endpoint.tenant);
-        self.change(&tenant, |tenant| tenant.due.insert((at, id)));
+        let owner = checked.owner.clone();
+        self.enqueue(&tenant, owner, at, id);
         let checked = self.endpoints.get_mut(&id)?;
         if !checked.state.observe(passed, checked.spec.check.failures) {
             return None;
@@ -222,6 +249,7 @@ impl Schedule {
             let checked = Checked {
                 spec: Arc::clone(&spec),
                 endpoint,
+                owner: route.owner.clone(),
                 unhealthy: Arc::clone(&route.unhealthy),
                 index,
                 at,
@@ -230,11 +258,18 @@ impl Schedule {
             let tenant = Arc::clone(&checked.endpoint.tenant);
             self.endpoints.insert(id, checked);
             if waits {
-                self.change(&tenant, |tenant| tenant.due.insert((at, id)));
+                self.enqueue(&tenant, route.owner.clone(), at, id);
             }
             ids.push(id);
         }
         self.routes.insert(route.subject, ids);
+    }
+
+    fn enqueue(&mut self, tenant: &Arc<str>, owner: Option<Arc<str>>, at: u64, id: u64) {
+        self.change(tenant, |tenant| {
+            tenant.owner = owner;
+            tenant.due.insert((at, id));
+        });
     }
 
     /// Takes a subject's endpoints out, and says of each whether it was waiting for its turn.

@@ -54,6 +54,7 @@ fn route(host: &str, endpoints: &[Arc<Endpoint>], check: Check) -> CheckedRoute 
         endpoints: endpoints.to_vec(),
         unhealthy: Arc::new(Unhealthy::new(endpoints.len())),
         check,
+        owner: None,
     }
 }
 
@@ -262,6 +263,27 @@ fn a_tenants_checks_have_a_rate_and_each_endpoint_gets_its_turn() {
     );
     let asked = Vec::from_iter((0..9000).flat_map(|now| turn(&mut schedule, now, |_| true)));
     assert_eq!(asked, Vec::from_iter(1..=10 * PER_SECOND as u16));
+}
+
+#[test]
+fn the_tenants_of_one_owner_have_half_of_the_checks_together() {
+    let mut schedule = Schedule::default();
+    for tenant in (0..20).map(|number| format!("t{number}")) {
+        let silent = Vec::from_iter(
+            endpoints(50)
+                .iter()
+                .map(|it| endpoint_of(&tenant, it.address, it.protocol)),
+        );
+        let owned = CheckedRoute {
+            owner: Some("owner:acme".into()),
+            ..route(&format!("{tenant}.example.org"), &silent, check(None, 1))
+        };
+        set(&mut schedule, &owned, 0);
+    }
+    let running = Vec::from_iter(std::iter::from_fn(|| schedule.take_due(0)));
+    assert_eq!(running.len(), MOST_AT_ONCE / 2);
+    schedule.finished(running[0].id, false, 1);
+    assert!(schedule.take_due(1).is_some());
 }
 
 #[test]
