@@ -333,6 +333,8 @@ pub enum Match {
     VxlanHeader,
     /// `icmp type destination-unreachable`.
     IcmpUnreachable,
+    /// `icmp type time-exceeded`.
+    IcmpTimeExceeded,
 }
 
 /// A conntrack label with one bit in each group of four of [`Label::MASK`]. Rules can only add bits to a flow's label, and the

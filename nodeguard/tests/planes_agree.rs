@@ -162,6 +162,9 @@ fn matches(
         Match::IcmpUnreachable => {
             packet.source.is_ipv4() && (packet.protocol, packet.port) == (IpProtocol::ICMP, 3)
         }
+        Match::IcmpTimeExceeded => {
+            packet.source.is_ipv4() && (packet.protocol, packet.port) == (IpProtocol::ICMP, 11)
+        }
         Match::ToLoopbackDevice
         | Match::BothPortsAre(_)
         | Match::SocketIsWildcard(_)

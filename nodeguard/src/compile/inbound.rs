@@ -285,6 +285,7 @@ fn public(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
     let [_, link_local6] = link_local().map(Match::DestinationIn);
     rules.extend([
         rule("unreachable-v4", [Match::IcmpUnreachable, Local], ADMIT),
+        rule("time-exceeded-v4", [Match::IcmpTimeExceeded, Local], ADMIT),
         rule(
             "unreachable-v6",
             [in_set([Field::IcmpV6Type], "unreachable_types"), Local],

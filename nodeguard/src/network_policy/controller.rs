@@ -1,7 +1,9 @@
 //! The daemon that keeps the kernel's rules in line with the API.
 
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -16,8 +18,8 @@ use super::watch::Cache;
 use super::{Snapshot, compile, node};
 use crate::decision::Trees;
 use crate::lock::Lock;
-use crate::nft::Ownership;
 use crate::nft::pod_table::PodTable;
+use crate::nft::{Ownership, conntrack};
 
 /// The status of a healthy daemon.
 pub(crate) const HEALTHY: &str = "NetworkPolicies are enforced";
@@ -39,6 +41,7 @@ pub(crate) async fn run(
     let listener = Listener::bind(&directory.0.join(SOCKET))?;
     let saved = directory.snapshot().ok().flatten().unwrap_or_default();
     let trees = compile(&saved).unwrap_or_default();
+    let local_pods = RefCell::new(saved.local_pods());
     let starting = || RefCell::new(Some("the NetworkPolicy daemon is starting".to_owned()));
     let cache = Cache {
         snapshot: RefCell::new(Snapshot {
@@ -52,6 +55,7 @@ pub(crate) async fn run(
         directory,
         cache,
         problem: starting(),
+        local_pods,
     };
     tokio::select! {
         never = controller.cache.follow(kubeconfig) => Ok(never),
@@ -65,6 +69,8 @@ struct Controller {
     cache: Cache,
     /// Why the last update failed.
     problem: RefCell<Option<String>>,
+    /// The UID of the pod at each of this node's addresses, as of the last update.
+    local_pods: RefCell<BTreeMap<Ipv4Addr, String>>,
 }
 
 impl Controller {
@@ -111,6 +117,23 @@ impl Controller {
         }
     }
 
+    /// The rules admit tracked flows, so the next pod at an address would inherit those of the last one. This follows the update of
+    /// the rules, or a client that keeps sending would be admitted and tracked again.
+    fn forget_flows_of_removed_pods(&self, snapshot: &Snapshot) -> Result<()> {
+        let current = snapshot.local_pods();
+        let mut known = self.local_pods.borrow_mut();
+        let removed = known
+            .iter()
+            .filter(|(address, uid)| current.get(address) != Some(uid));
+        let vacated = BTreeSet::from_iter(removed.map(|(address, _)| *address));
+        if !vacated.is_empty() {
+            conntrack::forget(&vacated)
+                .context("cannot delete the connections of a removed pod")?;
+        }
+        *known = current;
+        Ok(())
+    }
+
     /// `trees` are the last rules that compiled.
     fn update(&self, table: &mut PodTable, trees: &mut Trees) {
         self.cache.is_dirty.set(false);
@@ -126,6 +149,7 @@ impl Controller {
                     .save(&snapshot)
                     .context("cannot save the snapshot")
             })
+            .and_then(|()| self.forget_flows_of_removed_pods(&snapshot))
             .err()
             .map(|it| format!("{it:#}"));
         if self.problem.replace(problem.clone()) != problem && problem.is_some() {

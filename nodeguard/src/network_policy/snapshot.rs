@@ -66,6 +66,17 @@ impl Snapshot {
         addresses
     }
 
+    /// The UID of the pod at each address, for the pods of this node.
+    pub(super) fn local_pods(&self) -> BTreeMap<Ipv4Addr, String> {
+        let local = self
+            .addresses()
+            .into_iter()
+            .filter(|(_, pod)| pod.spec.node_name == self.node);
+        local
+            .map(|(address, pod)| (address, pod.metadata.uid.clone()))
+            .collect()
+    }
+
     /// Whether a peer of a policy's rule selects a pod by labels.
     pub(super) fn selects(&self, policy: &Policy, peer: &Peer, pod: &Pod) -> bool {
         let namespace = &pod.metadata.namespace;

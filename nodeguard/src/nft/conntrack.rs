@@ -3,7 +3,8 @@
 //! When tracking starts in mid-connection, the kernel takes the sender of the next packet for the client. Default deny would
 //! then drop the responses on an outgoing connection, and accept an incoming one as replies.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use config::guard::Protocol;
 
@@ -144,6 +145,42 @@ pub(super) fn sweep(
         Ok(())
     })?;
     Ok(again)
+}
+
+/// Deletes the entries that have one of these addresses at either end, also behind NAT.
+///
+/// # Errors
+/// If the kernel does not list or delete its entries.
+pub fn forget(addresses: &BTreeSet<Ipv4Addr>) -> Result<(), NftError> {
+    let question = Question {
+        kind: ct::GET,
+        family: family::IPV4,
+        dump: true,
+        what: "the list of connections",
+        fill: &|_| {},
+    };
+    let mut deletions = Channel::open()?;
+    Channel::open()?.ask_subsystem(ct::SUBSYSTEM, &question, |entry| {
+        let find = |path: &[u16]| find(entry.attributes(), path);
+        // The sources of both directions are the real ends, whatever NAT has changed.
+        let is_listed = |tuple| {
+            let source = find(&[tuple, ct::TUPLE_IP, ct::IP_V4[0]])
+                .and_then(|it| <[u8; 4]>::try_from(it).ok());
+            source.is_some_and(|octets| addresses.contains(&octets.into()))
+        };
+        let (None, Some(tuple)) = (find(&[ct::ZONE]), find(&[ct::TUPLE_ORIG])) else {
+            return Ok(());
+        };
+        if !is_listed(ct::TUPLE_ORIG) && !is_listed(ct::TUPLE_REPLY) {
+            return Ok(());
+        }
+        let deletion =
+            message::subsystem_request(ct::DELETE, entry.family, flag::ACK, 1, |writer| {
+                writer.raw(ct::TUPLE_ORIG | NESTED, tuple);
+            });
+        command(&mut deletions, &deletion, libc::ENOENT)
+    })?;
+    Ok(())
 }
 
 fn command(channel: &mut Channel, request: &[u8], ignored: i32) -> Result<(), NftError> {

@@ -9,7 +9,7 @@ use config::net::IpRange;
 use super::attributes::Writer;
 use super::elements::{name_key, value_key};
 use super::uapi::{element, expression as nft, family, object};
-use crate::policy::inbound::ICMP_UNREACHABLE;
+use crate::policy::inbound::{ICMP_TIME_EXCEEDED, ICMP_UNREACHABLE};
 use crate::ruleset::{Family, Field, Match, Rule, Verdict};
 
 /// The first register, of 16 bytes (`NFT_REG_1`). Register 0 holds the verdict.
@@ -134,13 +134,8 @@ impl<'a> Program<'a> {
                 self.transport(8, 4);
                 self.equals(&VXLAN_FLAGS.to_be_bytes());
             }
-            Match::IcmpUnreachable => {
-                self.require(family::IPV4);
-                self.meta(nft::META_L4PROTO, FIRST);
-                self.equals(&[IpProtocol::ICMP.0]);
-                self.transport(0, 1);
-                self.equals(&[ICMP_UNREACHABLE]);
-            }
+            Match::IcmpUnreachable => self.icmp_type(ICMP_UNREACHABLE),
+            Match::IcmpTimeExceeded => self.icmp_type(ICMP_TIME_EXCEEDED),
             Match::Is(field, value) => {
                 self.load_all(&[*field]);
                 self.equals(&value_key(&[*value]));
@@ -206,6 +201,14 @@ impl<'a> Program<'a> {
         self.ct(key);
         self.mask(&bit.to_ne_bytes());
         self.differs(&0_u32.to_ne_bytes());
+    }
+
+    fn icmp_type(&mut self, icmp_type: u8) {
+        self.require(family::IPV4);
+        self.meta(nft::META_L4PROTO, FIRST);
+        self.equals(&[IpProtocol::ICMP.0]);
+        self.transport(0, 1);
+        self.equals(&[icmp_type]);
     }
 
     /// Bytes of a network header mean an address only once the family is known.

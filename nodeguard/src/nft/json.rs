@@ -364,6 +364,10 @@ fn condition(condition: &Match) -> Vec<Statement<'static>> {
             payload("icmp", "type"),
             Expression::String("destination-unreachable".into()),
         ),
+        Match::IcmpTimeExceeded => (
+            payload("icmp", "type"),
+            Expression::String("time-exceeded".into()),
+        ),
         Match::Answer => (ct("direction", None), Expression::String("reply".into())),
         Match::SourceIsLocal => (
             fib(FibResult::Type, &[FibFlag::Saddr]),

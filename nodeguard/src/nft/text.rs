@@ -132,6 +132,7 @@ impl Display for RuleText<'_> {
                 Match::HasSocket => f.write_str("socket transparent 0 ")?,
                 Match::VxlanHeader => write!(f, "@th,64,32 {VXLAN_FLAGS:#x} ")?,
                 Match::IcmpUnreachable => f.write_str("icmp type destination-unreachable ")?,
+                Match::IcmpTimeExceeded => f.write_str("icmp type time-exceeded ")?,
                 Match::Answer => f.write_str("ct direction reply ")?,
                 Match::Forwarded => f.write_str("oif != 0 ")?,
                 Match::DestinationChanged => f.write_str("ct status dnat ")?,

@@ -20,8 +20,10 @@ pub use ebpf_common::inbound::{DHCP_PORT, DHCPV6_PORT};
 pub const DISCOVERY_TYPES: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
 /// ICMP's type for an unreachable destination, which includes "fragmentation needed".
 pub const ICMP_UNREACHABLE: u8 = 3;
-/// ICMPv6's types for the same: "destination unreachable" and "packet too big".
-pub const ICMPV6_UNREACHABLE: [u8; 2] = [1, 2];
+/// ICMP's type for an expired TTL, which traceroute relies on.
+pub const ICMP_TIME_EXCEEDED: u8 = 11;
+/// ICMPv6's types for both: "destination unreachable", "packet too big" and "time exceeded".
+pub const ICMPV6_UNREACHABLE: [u8; 3] = [1, 2, 3];
 /// The port of `pods.name_servers`.
 pub const DNS_PORT: u16 = 53;
 

@@ -5,8 +5,8 @@ use config::guard::{Expose, IpProtocol, Protocol};
 use super::{Packet, Pass, Reason, Verdict};
 use crate::policy::Policy;
 use crate::policy::inbound::{
-    DHCP_PORT, DHCPV6_PORT, DISCOVERY_TYPES, DNS_PORT, ICMP_UNREACHABLE, ICMPV6_UNREACHABLE,
-    Inbound, Link, link_local, protocol_for, within,
+    DHCP_PORT, DHCPV6_PORT, DISCOVERY_TYPES, DNS_PORT, ICMP_TIME_EXCEEDED, ICMP_UNREACHABLE,
+    ICMPV6_UNREACHABLE, Inbound, Link, link_local, protocol_for, within,
 };
 
 /// Judges a packet as it arrives, before DNAT.
@@ -129,7 +129,10 @@ fn is_network_control(packet: &Packet) -> bool {
 
 fn is_unreachable(packet: &Packet) -> bool {
     if packet.destination.is_ipv4() {
-        packet.protocol == IpProtocol::ICMP && packet.port == u16::from(ICMP_UNREACHABLE)
+        packet.protocol == IpProtocol::ICMP
+            && [ICMP_UNREACHABLE, ICMP_TIME_EXCEEDED]
+                .map(u16::from)
+                .contains(&packet.port)
     } else {
         packet.protocol == IpProtocol::ICMPV6
             && ICMPV6_UNREACHABLE.map(u16::from).contains(&packet.port)
