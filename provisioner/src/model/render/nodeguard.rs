@@ -8,7 +8,7 @@ use agent::isolation::Stage;
 use agent::layout;
 use config::cluster::Monitoring;
 use config::guard::{DenyList, Expose, INTERNAL_DEVICES, InboundMode, Role};
-use config::ports::{API_SERVER, CONTROLLERS, FLANNEL_VXLAN, KUBELET, SCHEDULER};
+use config::ports::{API_SERVER, CONTROLLERS, ETCD_CLIENT, FLANNEL_VXLAN, KUBELET, SCHEDULER};
 use serde_json::{Value, json};
 
 use super::platform::BROKER_PORT;
@@ -178,6 +178,12 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
     if !is_edge(context) {
         inbound["services"] = json!([spec.networks.services]);
         inbound["router_ports"] = router_ports.into();
+    } else if context
+        .peers
+        .iter()
+        .any(|peer| is_router_peer(context, &peer.name))
+    {
+        inbound["router_ports"] = json!([ETCD_CLIENT, BROKER_PORT]);
     }
     inbound["ssh"] = ssh;
     inbound["expose"] = own.chain(scrapers).chain(public).chain(broker).collect();
@@ -247,13 +253,27 @@ fn addresses(context: &Context<'_>, name: &str) -> Vec<String> {
         .collect()
 }
 
+/// Whether this is an internal host of a platform, and the peer only runs a router. Such a peer faces the internet, so it may reach
+/// nothing but etcd and the broker.
+fn is_router_peer(context: &Context<'_>, name: &str) -> bool {
+    let mut entries = context.peers.iter().filter(|peer| peer.name == name);
+    let is_guarded = is_edge(context) && context.isolation.is_some();
+    is_guarded
+        && context.role.is_master()
+        && name != context.host.name
+        && entries.all(|peer| !peer.role.is_master())
+}
+
 /// Who is let in.
 fn peers(context: &Context<'_>) -> String {
     let mut names = BTreeSet::new();
-    let nodes: Vec<Value> = context
+    let (edge_hosts, nodes): (Vec<_>, Vec<_>) = context
         .peers
         .iter()
         .filter(|peer| names.insert(&peer.name))
+        .partition(|peer| is_router_peer(context, &peer.name));
+    let nodes: Vec<Value> = nodes
+        .iter()
         .map(|peer| {
             json!({
                 "name": peer.name,
@@ -270,6 +290,11 @@ fn peers(context: &Context<'_>) -> String {
             let addresses: Vec<String> = router.addresses.iter().map(ToString::to_string).collect();
             json!({"name": router.name, "addresses": addresses})
         })
+        .chain(
+            edge_hosts.iter().map(
+                |peer| json!({"name": peer.name, "addresses": addresses(context, &peer.name)}),
+            ),
+        )
         .collect();
     yaml::document(&json!({
         "cluster": context.spec.name,
