@@ -93,6 +93,7 @@ impl Trial {
                 > 0
             {
                 self.cancel.check()?;
+                self.check_free_space(directory.path(), copy.metadata()?.len())?;
             }
             let bytes = copy.metadata()?.len();
             let sandbox = Sandbox {
@@ -107,6 +108,22 @@ impl Trial {
             let tally = runtime.block_on(self.restore_and_read(sandbox, backup, restorer))?;
             Ok((backup.manifest.clone(), tally))
         })
+    }
+
+    /// Fails unless the disk has room for all that the sandbox may add to a tenant's snapshot of this size. The broker shares that
+    /// disk with etcd and the router.
+    fn check_free_space(&self, directory: &Path, snapshot_bytes: u64) -> Result<()> {
+        let disk = nix::sys::statvfs::statvfs(directory)?;
+        let available = disk.blocks_available() * disk.fragment_size();
+        let needed = BASE_BYTES + snapshot_bytes;
+        ensure!(
+            !self.requires_sandbox || available >= needed,
+            "{} has {} free, and the verification needs at least {}: free some space",
+            directory.display(),
+            indicatif::HumanBytes(available),
+            indicatif::HumanBytes(needed)
+        );
+        Ok(())
     }
 
     async fn restore_and_read(
