@@ -230,6 +230,11 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations: {summary: "The pool has no free host, so orders and replacements fail. Run `provisioner pool status`."}
+      - alert: BrokerPoolHostsUnavailable
+        expr: max(gatehouse_broker_pool_hosts{state="unavailable"}) > 0
+        for: 24h
+        labels: {severity: warning}
+        annotations: {summary: "Hosts of the pool await reinstallation, and count against their last tenants' quotas. Run `provisioner pool status`."}
       - alert: BrokerClusterCertificateExpiring
         expr: min by (cluster, tenant) (gatehouse_broker_cluster_certificate_days) < 14
         labels: {severity: warning}

@@ -53,8 +53,7 @@ pub(crate) struct Provisioner {
     executable: Arc<Executable>,
     /// The SHA-256 of the provisioner itself, which renders the hosts' files.
     build: String,
-    /// The public keys of `backups.key`.
-    recipients: String,
+    key: broker::storage::key::Key,
     /// The route registries of the shared settings.
     registry: Option<Registry>,
     /// The pool file, if the provider is the built-in pool.
@@ -68,12 +67,18 @@ impl Provisioner {
             config: service.config.clone(),
             executable: Arc::new(Executable::agent().context("cannot read the agent")?),
             build: own.sha256().to_owned(),
-            recipients: service.key.recipients(),
+            key: service.key.clone(),
             registry: config::broker::parse_settings(&service.plans.cluster)
                 .ok()
                 .and_then(|it| it.registry),
             pool,
         })
+    }
+
+    fn pool_hosts(&self) -> Option<Vec<broker::hosts::pool::HostStatus>> {
+        Pool(read_as(self.pool.as_ref()?, PoolFile::parse).ok()?)
+            .preview()
+            .ok()
     }
 
     fn departures(&self, target: &Target) -> Departures {
@@ -154,9 +159,7 @@ impl Driver for Provisioner {
     }
 
     fn pool(&self) -> Option<PoolState> {
-        let hosts = Pool(read_as(self.pool.as_ref()?, PoolFile::parse).ok()?)
-            .preview()
-            .ok()?;
+        let hosts = self.pool_hosts()?;
         let count = |state| {
             hosts
                 .iter()
@@ -169,6 +172,34 @@ impl Driver for Provisioner {
             leased,
             unavailable: hosts.len() - free - leased,
         })
+    }
+
+    fn quarantined_hosts(&self, tenant: &str) -> usize {
+        let hosts = self.pool_hosts().unwrap_or_default();
+        hosts
+            .iter()
+            .filter(|host| host.charged && host.tenant.as_deref() == Some(tenant))
+            .count()
+    }
+
+    fn set_owner(&self, target: &Target, tenant: &str) {
+        // The cluster's own settings name the registry that has its routes.
+        let Some(registry) = parse(&target.file, target)
+            .ok()
+            .and_then(|spec| spec.registry)
+        else {
+            return;
+        };
+        let result = Edge::new(&registry)
+            .and_then(|edge| crate::phases::registry::set_owner(&edge, &target.name, Some(tenant)));
+        if let Err(error) = result {
+            let error = format!("{error:#}");
+            tracing::warn!(
+                cluster = target.name,
+                error,
+                "cannot set a cluster's owner in the route registry"
+            );
+        }
     }
 
     fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {

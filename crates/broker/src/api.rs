@@ -2,6 +2,7 @@
 //! and the [`console`].
 
 pub(crate) mod accounts;
+mod admission;
 mod audit_log;
 mod audited;
 mod bindings;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use ::listener::Place;
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, WWW_AUTHENTICATE};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
@@ -28,9 +29,11 @@ use axum::{Json, Router};
 use daemon::status_page::with_security_headers;
 
 use self::accounts::Accounts;
-use self::audit_log::{Entry, Failures};
+use self::admission::{Admission, RETRY_AFTER_SECONDS};
+use self::audit_log::{AuditLog, Entry};
 use self::login::Logins;
 use self::response::error;
+use crate::decisions::api_shares::Demand;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
 
@@ -40,12 +43,28 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSION: &str = "x-broker-api-version";
 const REQUEST_IDENTITY: &str = "x-broker-api-request-identity";
 
-pub(crate) fn routes(broker: &Arc<Broker>, auditor: &Arc<Auditor>, logins: Logins) -> Router {
-    let (accounts, failures) = (Arc::clone(&logins.accounts), Arc::default());
-    tenant::routes(broker, auditor, logins, Arc::clone(&failures))
-        .merge(console::routes())
-        .layer(from_fn(for_browsers))
-        .fallback_service(service_broker(broker, auditor, accounts, failures))
+/// What both APIs charge an account's requests to.
+struct Accounting {
+    admission: Admission,
+    audit_log: AuditLog,
+}
+
+pub(crate) fn routes(
+    broker: &Arc<Broker>,
+    auditor: &Arc<Auditor>,
+    logins: Logins,
+) -> std::io::Result<Router> {
+    let accounts = Arc::clone(&logins.accounts);
+    let accounting = Arc::new(Accounting {
+        admission: Admission::default(),
+        audit_log: AuditLog::start(broker)?,
+    });
+    Ok(
+        tenant::routes(broker, auditor, logins, Arc::clone(&accounting))
+            .merge(console::routes())
+            .layer(from_fn(for_browsers))
+            .fallback_service(service_broker(broker, auditor, accounts, accounting)),
+    )
 }
 
 /// Tenants' applications share the broker's parent domain, so browsers treat them as the same site unless told otherwise.
@@ -72,7 +91,7 @@ fn service_broker(
     broker: &Arc<Broker>,
     auditor: &Arc<Auditor>,
     accounts: Arc<Accounts>,
-    failures: Arc<Failures>,
+    accounting: Arc<Accounting>,
 ) -> Router {
     let instance = "/v2/service_instances/{instance}";
     let binding = format!("{instance}/service_bindings/{{binding}}");
@@ -119,19 +138,19 @@ fn service_broker(
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(from_fn_with_state(
-            (Arc::clone(broker), accounts, failures),
+            (Arc::clone(broker), accounts, accounting),
             every_request,
         ))
         .with_state(Arc::clone(broker))
 }
 
 async fn every_request(
-    State((broker, accounts, failures)): State<(Arc<Broker>, Arc<Accounts>, Arc<Failures>)>,
+    State((broker, accounts, accounting)): State<(Arc<Broker>, Arc<Accounts>, Arc<Accounting>)>,
     request: Request,
     next: Next,
 ) -> Response {
     let identity = request.headers().get(REQUEST_IDENTITY).cloned();
-    let mut response = admit(&accounts, &failures, request, next).await;
+    let mut response = admit(&accounts, &accounting, request, next).await;
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if let Some(identity) = identity {
@@ -143,7 +162,7 @@ async fn every_request(
 
 async fn admit(
     accounts: &Accounts,
-    failures: &Failures,
+    accounting: &Accounting,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -152,7 +171,7 @@ async fn admit(
     let entry = Entry::of(&request);
     let login = header(AUTHORIZATION.as_str()).map(|it| accounts.authenticate(it));
     if let Some(Err(account)) = login {
-        entry.rejected(account, failures);
+        entry.rejected(account, &accounting.audit_log);
     }
     let Some(Ok(account)) = login else {
         let headers = [
@@ -187,6 +206,26 @@ async fn admit(
             );
         }
     }
+    let demand = Demand {
+        account: &account.name,
+        is_marketplace: account.tenant.is_none(),
+        is_change: entry.is_audited(),
+    };
+    let _in_flight = match accounting.admission.admit(demand).await {
+        Ok(in_flight) => in_flight,
+        Err(excess) => {
+            let description = format!(
+                "too many {}: try again in {RETRY_AFTER_SECONDS} s",
+                excess.subject()
+            );
+            let retry_after = [(RETRY_AFTER, RETRY_AFTER_SECONDS.to_string())];
+            return (
+                retry_after,
+                error(StatusCode::TOO_MANY_REQUESTS, &description),
+            )
+                .into_response();
+        }
+    };
     request.extensions_mut().insert(Arc::clone(&account));
     let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
     let response = response.unwrap_or_else(|_| {
@@ -195,6 +234,12 @@ async fn admit(
             "the request timed out: repeat it",
         )
     });
-    entry.served(&format!("account {}", account.name), response.status());
+    let who = format!("account {}", account.name);
+    entry.served(
+        &who,
+        Some(&account.name),
+        response.status(),
+        &accounting.audit_log,
+    );
     response
 }

@@ -6,6 +6,7 @@
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 pub(crate) mod access_log;
+pub(crate) mod api_shares;
 pub(crate) mod applications;
 pub(crate) mod volumes;
 
@@ -20,3 +21,5 @@ pub(crate) mod slots;
 
 pub(crate) mod health;
 pub(crate) mod schedule;
+
+pub(crate) mod lanes;

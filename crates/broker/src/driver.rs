@@ -73,6 +73,14 @@ pub trait Driver: Send + Sync {
         None
     }
 
+    /// Counts the quarantined hosts of the built-in pool that a tenant has used, if that is the provider and its leases can be read.
+    fn quarantined_hosts(&self, _tenant: &str) -> usize {
+        0
+    }
+
+    /// Tells the routers whose share a cluster uses. The next health check repeats it, so a failure is only logged.
+    fn set_owner(&self, _target: &Target, _tenant: &str) {}
+
     /// Makes the hosts match the cluster file, renews certificates that are due, and frees the space of a full etcd.
     ///
     /// If a destructive plan is not approved, it runs the harmless steps that can run alone, and fails with

@@ -152,9 +152,11 @@ impl Service {
         ));
         replication::start(&broker, &auditor)?;
         let threads = workers::start(&broker).context("cannot start the worker threads")?;
+        let renewals = self.logins.renewals.clone();
+        let routes =
+            api::routes(&broker, &auditor, self.logins).context("cannot start the audit log")?;
         tracing::info!(address = %api.local_addr()?, "serving the Open Service Broker API");
         notify::notify(notify::READY);
-        let renewals = self.logins.renewals.clone();
         let stop = async {
             tokio::select! {
                 () = signalled() => {}
@@ -180,7 +182,7 @@ impl Service {
             never = last_known::keep(&broker) => match never {},
             never = workers::tick(&broker) => match never {},
             never = admin.serve(&broker) => match never {},
-            never = listener::serve(api, self.tls, &config, api::routes(&broker, &auditor, self.logins)) => match never {},
+            never = listener::serve(api, self.tls, &config, routes) => match never {},
         };
         if let Some(lease) = broker.view.lease() {
             // Otherwise it expires.

@@ -22,7 +22,7 @@ pub(crate) struct Broker {
     pub(crate) config: Arc<BrokerConfig>,
     pub(crate) plans: PlansFile,
     pub(crate) key: Key,
-    pub(crate) driver: Box<dyn Driver>,
+    pub(crate) driver: Arc<dyn Driver>,
     pub(crate) store: Store,
     /// The thread of the API and the store. Worker threads block on it for each transaction.
     pub(crate) runtime: tokio::runtime::Handle,
@@ -61,7 +61,7 @@ impl Broker {
             config,
             plans,
             key,
-            driver,
+            driver: driver.into(),
             store,
             runtime: tokio::runtime::Handle::current(),
             tasks: Counters::default(),

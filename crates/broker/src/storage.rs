@@ -6,6 +6,7 @@ pub mod backups;
 pub(crate) mod database;
 pub mod key;
 
+pub mod audit_files;
 pub mod mirror;
 pub mod sealed_order;
 pub(crate) mod view;

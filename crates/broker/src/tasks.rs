@@ -108,9 +108,13 @@ fn attempt<T>(job: &Job, work: impl FnOnce() -> Result<T, Failure>) -> Result<T,
         .unwrap_or_else(panicked)
         .map_err(|failure| {
             if job.is_overdue() {
+                let timeout = match job.task {
+                    Task::Binding => "the timeout of a binding",
+                    _ => "`operations.timeout`",
+                };
                 Failure::new(
                     FailureKind::Timeout,
-                    format!("`operations.timeout` has passed: {failure}"),
+                    format!("{timeout} has passed: {failure}"),
                 )
             } else if job.is_cancelled() {
                 cancelled()

@@ -109,11 +109,7 @@ impl<'a> Run<'a> {
             // Later restore points need a backup file with their password.
             let has_points = self.workers.is_scheduled && !is_point;
             let password = has_points.then(|| self.password(master)).transpose()?;
-            return Ok(password.map(|password| VolumeBackup {
-                catalog: Catalog::default(),
-                password,
-                directory: PathBuf::new(),
-            }));
+            return Ok(password.map(VolumeBackup::unused));
         }
         let bundle = (!self.workers.is_scheduled)
             .then(|| self.bundle())
@@ -137,7 +133,8 @@ impl<'a> Run<'a> {
                 let failure = VolumeFailure::from(error);
                 let outcome = |it| VolumeOutcome::new(it, None, Some(Err(failure.clone())));
                 self.outcome.volumes = sources.iter().map(outcome).collect();
-                return Ok(self.options.previous.clone());
+                let previous = self.options.previous.clone();
+                return Ok(previous.filter(|it| !it.catalog.repository.is_empty()));
             }
             opened => opened?,
         };

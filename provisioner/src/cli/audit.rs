@@ -1,11 +1,14 @@
 //! Writes an operator's command on a broker's host to the audit log.
 
 use std::env;
+use std::io::Write as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
+use daemon::files::LogFile;
+
 use crate::model::render::platform::Record;
-use crate::operations::platform::audit::{IDENTIFIER, line};
+use crate::operations::platform::audit::{COMMANDS_FILE, IDENTIFIER, line};
 
 /// Names the operator whose machine has forwarded the command.
 pub(super) const OPERATOR: &str = "GATEHOUSE_OPERATOR";
@@ -32,7 +35,9 @@ pub(super) fn record_own_command() {
     let entry = format!("SYSLOG_IDENTIFIER={IDENTIFIER}\nMESSAGE={line}\n");
     let sent = UnixDatagram::unbound()
         .and_then(|it| it.send_to(entry.as_bytes(), "/run/systemd/journal/socket"));
-    if let Err(error) = sent {
+    let filed = LogFile::open(Path::new(COMMANDS_FILE))
+        .and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
+    if let Err(error) = sent.and(filed) {
         daemon::output::complain(&format!(
             "warning: cannot write to the audit log: {error}\n"
         ));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
 use broker::hosts::pool::{HostStatus, Pool, PoolError, read_request};
-use broker::hosts::provider::NO_CAPACITY;
+use broker::hosts::provider::{NO_CAPACITY, OVER_QUOTA};
 use clap::{Args, FromArgMatches as _, Subcommand};
 use config::broker::Program;
 use config::pool::{PoolFile, parse_host_key};
@@ -61,7 +61,7 @@ enum PoolCommand {
     },
     /// Move the leases from leases.json in `state` to the etcd in `store`
     Migrate,
-    /// Provider protocol: lease a host; exits with 69 if none is available
+    /// Provider protocol: lease a host; exits with 69 if none is available, or 122 at the tenant's limit
     Acquire,
     /// Provider protocol: list a cluster's hosts
     List,
@@ -110,6 +110,10 @@ pub(super) fn run(args: &PoolArgs) -> Result<u8> {
         Err(error) if matches!(error.downcast_ref(), Some(PoolError::NoCapacity(_))) => {
             output::fail("provisioner", &error.to_string());
             return Ok(NO_CAPACITY);
+        }
+        Err(error) if matches!(error.downcast_ref(), Some(PoolError::OverQuota(_))) => {
+            output::fail("provisioner", &error.to_string());
+            return Ok(OVER_QUOTA);
         }
         Err(error) => return Err(error),
     }

@@ -23,6 +23,17 @@ pub struct VolumeBackup {
     pub(crate) directory: PathBuf,
 }
 
+impl VolumeBackup {
+    /// A password that has no repository yet.
+    pub(crate) fn unused(password: Zeroizing<String>) -> Self {
+        Self {
+            catalog: Catalog::default(),
+            password,
+            directory: PathBuf::new(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     /// The repository's name in the directory or the bucket.

@@ -343,7 +343,25 @@ pub(crate) fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
             client.delete_zone(tenant, pattern, condition, true).await
         })?;
     }
-    Ok(())
+    // This comes last, so that the owner is charged for the quarantine of the cluster's TCP ports.
+    set_owner(edge, tenant, None)
+}
+
+/// Sets or removes the owner whose share of the routers a cluster uses. A registry that is too old for owners has none.
+///
+/// # Errors
+/// If the registry refuses or cannot be reached.
+pub(crate) fn set_owner(edge: &Edge, tenant: &str, owner: Option<&str>) -> Result<()> {
+    edge.ask(async |client| {
+        let result = match owner {
+            Some(owner) => client.put_owner(tenant, owner).await.map(drop),
+            None => client.delete_owner(tenant).await,
+        };
+        match result {
+            Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => Ok(()),
+            result => result,
+        }
+    })
 }
 
 /// Paths that the plan looks at.

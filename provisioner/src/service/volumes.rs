@@ -54,7 +54,10 @@ impl Provisioner {
         let options = VolumeOptions {
             directory: Some((self.volume_directory(&target.name), retention)),
             bundle: None,
-            previous: self.backed_up_volumes(target),
+            // On a single host the tenant controls the password in etcd, and each new one would start another repository.
+            previous: self
+                .backed_up_volumes(target)
+                .or_else(|| Some(VolumeBackup::unused(self.key.volume_password(&target.name)))),
             is_final: target.is_being_deleted && file.is_some(),
             shared_quota: Some(shared_quota(rules)),
             keeps_all: rules.keeps_all,
@@ -91,7 +94,7 @@ impl Provisioner {
     ) -> Result<VolumesOutcome, Error> {
         let options = BackupOptions {
             spec_text: &target.file,
-            recipients: &Recipients::parse(&self.recipients, "backups.key")?,
+            recipients: &Recipients::parse(&self.key.recipients(), "backups.key")?,
             destination: Destination::File(file),
             pre_change: false,
             volumes,

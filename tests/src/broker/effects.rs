@@ -346,7 +346,8 @@ impl Call<'_> {
         self.contact(&self.spec("file")?.masters[0].name)?;
         self.installed()?;
         let (mut state, name) = (self.world.state(), self.text("name"));
-        let token = format!("secret-token-{}", state.count(Verb::Grant, ""));
+        let token = format!("secret-token-{}", state.count(Verb::Grant, ""))
+            + &"x".repeat(state.token_padding);
         let credentials = &mut state.cluster(self.cluster).credentials;
         if self.verb == Verb::Revoke {
             credentials.remove(name);

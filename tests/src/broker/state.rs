@@ -45,6 +45,8 @@ pub struct State {
     pub capacity: Option<usize>,
     /// Whether a node may be removed with volumes, or a cluster destroyed without a platform's delete or a final backup.
     pub allows_data_loss: bool,
+    /// How many bytes each cluster adds to its tokens.
+    pub token_padding: usize,
     /// The nodes that were removed without a drain.
     pub abandoned: BTreeSet<String>,
     /// The invariants that a broker has broken.

@@ -1,16 +1,27 @@
 //! The API's entries in the audit log: changes, downloads of credentials, and failed logins.
+//!
+//! Each entry goes to the audit log's own files and to the process's log. An account's rate of changes bounds its entries. Failed
+//! logins and refused requests change nothing, so each minute logs only the first of them.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
+use daemon::timestamp::rfc3339;
 
-/// Anybody can fail to log in, and must not push other entries out of the log.
+use crate::shared::Broker;
+use crate::storage::audit_files::AuditFiles;
+
 const FAILURES_PER_WINDOW: u64 = 20;
+const REFUSALS_PER_WINDOW: u64 = 100;
 const WINDOW: Duration = Duration::from_secs(60);
 const MAX_CHARS: usize = 600;
+/// The entries that may wait for a slow disk.
+const QUEUE_LENGTH: usize = 10_000;
 
 /// The address of a request's connection.
 #[derive(Clone, Copy)]
@@ -24,9 +35,16 @@ pub(super) struct Entry {
     is_routine: bool,
 }
 
-/// The failed logins of the current window.
+/// Where entries are written.
+pub(super) struct AuditLog {
+    lines: SyncSender<(SystemTime, String)>,
+    /// The refused requests of each account. `None` counts the failed logins, and the requests of people without an account.
+    failures: Mutex<HashMap<Option<String>, Failures>>,
+}
+
+/// The start of the current window, and the failures in it.
 #[derive(Default)]
-pub(super) struct Failures(Mutex<(Option<Instant>, u64)>);
+struct Failures(Option<Instant>, u64);
 
 /// Whether a GET of this path returns a kubeconfig.
 pub(super) fn is_credential(path: &str) -> bool {
@@ -50,27 +68,89 @@ impl Entry {
         }
     }
 
-    pub(super) fn served(&self, who: &str, status: StatusCode) {
-        if !self.is_routine {
-            self.write(who, &status.as_u16().to_string());
+    /// Whether it is logged when it has been served.
+    pub(super) fn is_audited(&self) -> bool {
+        !self.is_routine
+    }
+
+    /// `account`: the one that is charged for the request.
+    pub(super) fn served(
+        &self,
+        who: &str,
+        account: Option<&str>,
+        status: StatusCode,
+        log: &AuditLog,
+    ) {
+        let result = status.as_u16().to_string();
+        match (self.is_routine, status.is_client_error()) {
+            (true, _) => {}
+            (false, true) => self.write_failure(who, account, &result, log),
+            (false, false) => self.write(who, &result, log),
         }
     }
 
     /// `account`: the user name, if there is such an account. Another may be a mistyped password.
-    pub(super) fn rejected(&self, account: Option<&str>, failures: &Failures) {
+    pub(super) fn rejected(&self, account: Option<&str>, log: &AuditLog) {
         let who = account.map_or_else(|| "unknown".to_owned(), |it| format!("account {it}"));
-        match failures.count(Instant::now()) {
-            ..FAILURES_PER_WINDOW => self.write(&who, "login failed"),
-            FAILURES_PER_WINDOW => self.write(
-                &who,
-                "login failed; further ones within this minute are not logged",
-            ),
-            _ => {}
+        self.write_failure(&who, None, "login failed", log);
+    }
+
+    fn write_failure(&self, who: &str, account: Option<&str>, result: &str, log: &AuditLog) {
+        let limit = account.map_or(FAILURES_PER_WINDOW, |_| REFUSALS_PER_WINDOW);
+        let mut failures = log.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = failures
+            .entry(account.map(str::to_owned))
+            .or_default()
+            .count(Instant::now());
+        if count < limit {
+            self.write(who, result, log);
+        } else if count == limit {
+            self.write(
+                who,
+                &format!("{result}; further ones within this minute are not logged"),
+                log,
+            );
         }
     }
 
-    fn write(&self, who: &str, result: &str) {
-        tracing::info!(target: "audit", who, from = self.from, action = self.action, result, "request");
+    fn write(&self, who: &str, result: &str, log: &AuditLog) {
+        let now = SystemTime::now();
+        let line = serde_json::json!({
+            "timestamp": rfc3339(now), "who": who, "from": self.from, "action": self.action, "result": result, "target": "audit",
+        });
+        // `provisioner platform audit` reads the journal only for the entries that no file has.
+        let filed = log.lines.try_send((now, line.to_string())).is_ok();
+        tracing::info!(target: "audit", who, from = self.from, action = self.action, result, filed, "request");
+    }
+}
+
+impl AuditLog {
+    /// Starts the thread that writes the files, so that a disk which hangs stops no request.
+    pub(super) fn start(broker: &Arc<Broker>) -> std::io::Result<Self> {
+        let (lines, queue) = sync_channel(QUEUE_LENGTH);
+        let broker = Arc::clone(broker);
+        let thread = std::thread::Builder::new().name("audit".to_owned());
+        thread.spawn(move || write_files(&broker, &queue))?;
+        Ok(Self {
+            lines,
+            failures: Mutex::default(),
+        })
+    }
+}
+
+/// Keeps each entry until its file can be written.
+fn write_files(broker: &Broker, queue: &Receiver<(SystemTime, String)>) {
+    let mut files = AuditFiles::new(&broker.config.state);
+    for (time, line) in queue {
+        while let Err(error) = files.append(time, &line) {
+            let problem = format!(
+                "cannot write the audit log in {}: {error}",
+                broker.config.state.display()
+            );
+            broker.view.set_problem("audit-log", Some(problem));
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        broker.view.set_problem("audit-log", None);
     }
 }
 
@@ -81,8 +161,8 @@ pub(super) fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
 }
 
 impl Failures {
-    fn count(&self, now: Instant) -> u64 {
-        let (start, count) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    fn count(&mut self, now: Instant) -> u64 {
+        let Self(start, count) = self;
         if start.is_none_or(|it| now - it >= WINDOW) {
             (*start, *count) = (Some(now), 0);
         }
@@ -118,7 +198,7 @@ mod tests {
 
     #[test]
     fn failed_logins_are_counted_for_each_minute() {
-        let (failures, now) = (Failures::default(), Instant::now());
+        let (mut failures, now) = (Failures::default(), Instant::now());
         assert_eq!(
             [now, now, now + WINDOW].map(|it| failures.count(it)),
             [1, 2, 1]

@@ -23,10 +23,10 @@ use tokio::time::{sleep, timeout};
 
 use super::REQUEST_TIMEOUT;
 use super::audit_log::Peer;
+use crate::decisions::api_shares::CONNECTIONS_PER_SOURCE;
 
 /// Together with the worker threads' descriptors, this stays under the usual limit of 1024.
 const MAX_CONNECTIONS: usize = 512;
-const MAX_CONNECTIONS_PER_SOURCE: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a request's head, and so for an idle connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +66,7 @@ pub(crate) async fn serve(
 ) -> Infallible {
     let limits = Arc::new(ConnectionLimits::new(
         MAX_CONNECTIONS,
-        MAX_CONNECTIONS_PER_SOURCE,
+        CONNECTIONS_PER_SOURCE,
     ));
     let (handshakes, tls) = (Arc::default(), watch::Sender::new(tls));
     let serve = |tcp, peer, place| {

@@ -30,11 +30,13 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use self::error::Error;
-use super::audit_log::{Entry, Failures, is_credential};
+use super::admission::{InFlight, RETRY_AFTER_SECONDS};
+use super::audit_log::{Entry, is_credential};
 use super::audited::unavailable;
 use super::login::attempts::Attempts;
-use super::login::{GroupCheck, LoginError, Logins};
-use super::{MAX_BODY_BYTES, REQUEST_TIMEOUT};
+use super::login::{GroupCheck, LoginError, Logins, User};
+use super::{Accounting, MAX_BODY_BYTES, REQUEST_TIMEOUT};
+use crate::decisions::api_shares::Demand;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
 
@@ -44,10 +46,38 @@ struct Api {
     auditor: Arc<Auditor>,
     logins: Arc<Logins>,
     attempts: Mutex<Attempts>,
-    failures: Arc<Failures>,
+    accounting: Arc<Accounting>,
     /// The only peers whose `X-Forwarded-For` is trusted.
     routers: Vec<IpRange>,
     log_readers: access_log::Readers,
+}
+
+impl Api {
+    /// Admits a request within an account's share.
+    async fn admit(&self, account: &str, entry: &Entry) -> Result<InFlight<'_>, Error> {
+        let demand = Demand {
+            account,
+            is_marketplace: false,
+            is_change: entry.is_audited(),
+        };
+        let admitted = self.accounting.admission.admit(demand).await;
+        admitted.map_err(|excess| Error::too_many(excess.subject(), RETRY_AFTER_SECONDS))
+    }
+}
+
+/// The account that a user's request is charged to: the one in its path if the user belongs to that, or else the user's first.
+fn charged_account<'a>(user: &'a User, path: &str) -> Option<&'a str> {
+    let named = path
+        .strip_prefix("/v1/accounts/")
+        .and_then(|rest| rest.split('/').next());
+    let names = || {
+        user.accounts
+            .iter()
+            .map(|(account, _)| account.name.as_str())
+    };
+    names()
+        .find(|name| Some(*name) == named)
+        .or_else(|| names().next())
 }
 
 /// Marks the response to a request that could have changed the store, and has not.
@@ -58,7 +88,7 @@ pub(super) fn routes(
     broker: &Arc<Broker>,
     auditor: &Arc<Auditor>,
     logins: Logins,
-    failures: Arc<Failures>,
+    accounting: Arc<Accounting>,
 ) -> Router {
     let routers = parse_settings(&broker.plans.cluster).map(|it| it.routers);
     let api = Arc::new(Api {
@@ -67,7 +97,7 @@ pub(super) fn routes(
         logins: Arc::new(logins),
         attempts: Mutex::default(),
         log_readers: access_log::Readers::default(),
-        failures,
+        accounting,
         routers: routers
             .into_iter()
             .flatten()
@@ -211,16 +241,22 @@ async fn authenticated(
         None => api.logins.resume(&api.broker, &token, check).await,
     };
     if matches!(user, Err(LoginError::NoApiToken)) {
-        Entry::of(&request).rejected(None, &api.failures);
+        Entry::of(&request).rejected(None, &api.accounting.audit_log);
     }
     let user = user?;
     if let Some(place) = request.extensions().get::<Arc<Place>>() {
         place.is_known();
     }
     let (entry, who) = (Entry::of(&request), user.who());
-    request.extensions_mut().insert(Arc::new(user));
+    let user = Arc::new(user);
+    let account = charged_account(&user, request.uri().path());
+    let _in_flight = match account {
+        Some(account) => Some(api.admit(account, &entry).await?),
+        None => None,
+    };
+    request.extensions_mut().insert(Arc::clone(&user));
     let response = next.run(request).await;
-    entry.served(&who, response.status());
+    entry.served(&who, account, response.status(), &api.accounting.audit_log);
     Ok(response)
 }
 

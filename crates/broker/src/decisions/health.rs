@@ -48,7 +48,11 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         applications: report.applications.as_ref().map(applications::bounded),
         usage: applications::usage(&report.usage, &before.usage),
         // A token needs it also while no master can be reached over SSH.
-        api_ca: report.api_ca.clone().or(before.api_ca),
+        api_ca: report
+            .api_ca
+            .clone()
+            .filter(|ca| ca.len() <= crate::model::bounds::MAX_CLUSTER_CA_BYTES)
+            .or(before.api_ca),
         // A check that could not run reports none.
         components: match report.components.is_empty() {
             true => before.components,

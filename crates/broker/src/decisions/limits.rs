@@ -111,6 +111,28 @@ pub(crate) fn check_substitutions(cluster: &Cluster, now: Millis) -> Result<(), 
     ))
 }
 
+/// How many hosts a tenant may have, quarantined ones included, when its cluster acquires one for this role.
+///
+/// A running cluster is repaired beyond the quota, but not without end, because its tenant can break its hosts.
+pub(crate) fn tenant_hosts(
+    cluster: &Cluster,
+    shape: &Shape,
+    role: Role,
+    at: &Situation<'_>,
+) -> usize {
+    let quota = at.config.quota_of(&cluster.tenant).hosts;
+    let slots = cluster
+        .slots
+        .iter()
+        .filter(|slot| slot.role == role)
+        .count();
+    let is_repair = slots > shape.count(role) || !cluster.operation.is_in_progress();
+    match cluster.phase == Phase::Running && is_repair {
+        true => quota + SUBSTITUTIONS_PER_DAY,
+        false => quota,
+    }
+}
+
 pub(crate) fn count_substitution(cluster: &mut Cluster, now: Millis) {
     cluster.substitutions.insert(0, now);
     cluster.substitutions.truncate(SUBSTITUTIONS_PER_DAY);

@@ -298,6 +298,22 @@ pub(crate) fn check_quota(
     Ok(())
 }
 
+/// Refuses an order that brings a tenant to `wanted` hosts, if its quarantined ones leave no room for those.
+pub(crate) fn check_quarantine(
+    wanted: usize,
+    quarantined: usize,
+    quota: Quota,
+) -> Result<(), Rejection> {
+    if quarantined == 0 || wanted + quarantined <= quota.hosts {
+        return Ok(());
+    }
+    Err(Rejection::Unprocessable(format!(
+        "this order would bring you to {wanted} hosts, {quarantined} more that you have used still await reinstallation, \
+         and your quota is {}: ask the operator to reinstall them",
+        quota.hosts
+    )))
+}
+
 /// Refuses a new cluster while the tenant's backups exceed a quota.
 pub(crate) fn check_backup_quota<'a>(
     tenant: &str,

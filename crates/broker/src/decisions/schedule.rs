@@ -20,7 +20,8 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);
 const TIME_TO_BIND: Duration = Duration::from_secs(10);
 /// How soon a cluster whose backup has no volumes is backed up again, once it has some.
 const FIRST_VOLUME_BACKUP: Duration = Duration::from_secs(10 * 60);
-const SLOW_BACKUP: Duration = Duration::from_secs(60);
+/// One attempt at a bind or an unbind. The cluster's other bindings wait for it.
+const BINDING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What a worker thread does for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub(crate) enum Task {
     Chore(Chore),
 }
 
-/// Each lane has its own threads, so that slow work of one kind delays no other.
+/// Each lane has its own capacity, so that slow work of one kind delays no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     Orders,
@@ -85,37 +86,11 @@ impl Lane {
         Self::Backups,
     ];
 
-    pub(crate) fn threads(self, config: &Operations) -> usize {
-        match self {
-            Self::Orders | Self::Bindings => config.orders,
-            Self::Maintenance => config.maintenance,
-            Self::Checks => config.checks,
-            Self::Backups => 4 * config.backups,
-        }
-    }
-
-    /// How many of its tasks one tenant may run. A tenant can stall its own clusters.
-    pub(crate) fn share(self, config: &Operations) -> usize {
-        match self {
-            Self::Backups => 2,
-            _ => self.threads(config).div_ceil(2),
-        }
-    }
-
-    /// Whether a task may start beside ones that have run for these times. A slow backup waits for its worker, and loads the broker
-    /// little, so it does not count.
-    pub(crate) fn has_room(
-        self,
-        running: impl Iterator<Item = Duration>,
-        config: &Operations,
-    ) -> bool {
-        self != Self::Backups || running.filter(|it| *it < SLOW_BACKUP).count() < config.backups
-    }
-
     /// How long a task may run. A volume's first backup copies all its data, and cannot resume.
     pub(crate) fn timeout(self, config: &Operations) -> Duration {
         match self {
             Self::Backups => config.timeout.max(Duration::from_secs(86_400)),
+            Self::Bindings => config.timeout.min(BINDING_TIMEOUT),
             _ => config.timeout,
         }
     }
@@ -354,18 +329,6 @@ mod tests {
         (cluster.health, cluster.check_at) = (None, first_check(&config, MONDAY));
         let check = (MONDAY + 10_000, Task::Chore(Chore::Check));
         assert_eq!(next(&cluster, false, &fixtures::at(MONDAY)), Some(check));
-    }
-
-    #[test]
-    fn slow_backups_make_room_for_others() {
-        let has_room = |seconds: [u64; 8]| {
-            Lane::Backups.has_room(
-                seconds.into_iter().map(Duration::from_secs),
-                &fixtures::config().operations,
-            )
-        };
-        assert!(!has_room([59; 8]));
-        assert!(has_room([7200, 1, 1, 1, 1, 1, 1, 1]));
     }
 
     #[test]

@@ -13,6 +13,9 @@ pub use crate::model::record::Host;
 /// The exit status with which a provider says that a retry is futile: `EX_UNAVAILABLE` of sysexits.h.
 pub const NO_CAPACITY: u8 = 69;
 
+/// The exit status with which a provider says that the tenant is at its `tenant_limit`: Linux's `EDQUOT`.
+pub const OVER_QUOTA: u8 = 122;
+
 const MAX_ID_BYTES: usize = 1024;
 
 /// The request of `acquire`. The same key always yields the same host, until it is released.
@@ -28,6 +31,10 @@ pub struct Acquire {
     pub role: Role,
     /// The smallest acceptable size.
     pub size: Size,
+    /// How many hosts the tenant may have, with those that it has released and that are not reinstalled yet. Only a provider that
+    /// keeps such hosts has to check it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant_limit: Option<usize>,
 }
 
 /// The request of `list`.
@@ -140,6 +147,12 @@ impl Provider<'_> {
     fn call(&self, verb: &str, request: &impl Serialize) -> Result<Vec<u8>, Failure> {
         let input = format!("{}\n", serde_json::json!(request));
         program::run(self.0, &[verb], &[], input.as_bytes()).map_err(|error| {
+            if verb == "acquire" && error.status == Some(OVER_QUOTA.into()) {
+                return Failure::new(
+                    FailureKind::Rejected,
+                    "hosts that you have used still await reinstallation, and fill your quota: ask the operator to reinstall them",
+                );
+            }
             let kind = match error.status == Some(NO_CAPACITY.into()) {
                 true => FailureKind::NoCapacity,
                 false => FailureKind::Provider,

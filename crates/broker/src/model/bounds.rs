@@ -2,6 +2,10 @@
 
 /// A tenant can cause any number of problems and claims.
 pub(crate) const MAX_ITEMS: usize = 20;
+/// A service account's token has about 1 KiB.
+pub(crate) const MAX_TOKEN_BYTES: usize = 16 * 1024;
+/// A cluster's CA bundle has two certificates at most, during a rotation.
+pub(crate) const MAX_CLUSTER_CA_BYTES: usize = 16 * 1024;
 /// Fits a claim's `NAMESPACE/NAME`.
 const MAX_ITEM_CHARS: usize = 320;
 

@@ -10,6 +10,7 @@ use crate::decisions::schedule::Lane;
 use crate::model::clock::{self, Millis};
 use crate::model::record::Subject;
 use crate::shared::Broker;
+use crate::storage::view::Job;
 use crate::tasks;
 use crate::transactions::operator::{self, rollouts};
 
@@ -20,19 +21,11 @@ const HEARTBEAT_MILLIS: Millis = 5000;
 const SURVEY_EVERY: Duration = Duration::from_secs(30);
 const TRAFFIC_EVERY: Duration = Duration::from_secs(10);
 
-/// Starts the threads of all lanes. They exit when the view is stopped.
+/// Starts a thread for each lane. It exits when the view is stopped and the lane's tasks have ended.
 pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
-    let threads = |lane: Lane| std::iter::repeat_n(lane, lane.threads(&broker.config.operations));
     let spawn = |lane| {
         let broker = Arc::clone(broker);
-        thread::Builder::new()
-            .name(format!("{lane:?}").to_lowercase())
-            .spawn(move || {
-                while let Some(job) = broker.view.take(lane) {
-                    let seen = tasks::run(&broker, &job);
-                    broker.view.finish(&job, seen);
-                }
-            })
+        thread_of(lane).spawn(move || dispatch(&broker, lane))
     };
     for (name, run) in [("survey", survey as fn(&Broker)), ("traffic", read_traffic)] {
         let own = Arc::clone(broker);
@@ -40,7 +33,25 @@ pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
             .name(name.to_owned())
             .spawn(move || run(&own))?;
     }
-    Lane::ALL.into_iter().flat_map(threads).map(spawn).collect()
+    Lane::ALL.into_iter().map(spawn).collect()
+}
+
+/// Runs each task of a lane on a thread of its own. The view decides how many may run.
+fn dispatch(broker: &Broker, lane: Lane) {
+    let run = |job: &Job| broker.view.finish(job, tasks::run(broker, job));
+    thread::scope(|scope| {
+        while let Some(job) = broker.view.take(lane) {
+            let moved = job.clone();
+            if let Err(error) = thread_of(lane).spawn_scoped(scope, move || run(&moved)) {
+                tracing::warn!(%error, "cannot start a thread: other tasks wait for this one");
+                run(&job);
+            }
+        }
+    });
+}
+
+fn thread_of(lane: Lane) -> thread::Builder {
+    thread::Builder::new().name(format!("{lane:?}").to_lowercase())
 }
 
 fn survey(broker: &Broker) {

@@ -373,6 +373,7 @@ impl<'a> Recovery<'a> {
                     tenant: cluster.tenant.clone(),
                     role: role_of(cluster, &node),
                     size: Size::Small,
+                    tenant_limit: None,
                 })?,
             };
             hosts.insert(node, host);

@@ -69,6 +69,21 @@ pub(crate) fn add<T, E>(
     Ok(result)
 }
 
+/// The size of all files in a directory and below it; zero if it does not exist.
+pub(crate) fn bytes_in(directory: &Path) -> io::Result<u64> {
+    let mut total = 0;
+    for name in names(directory)? {
+        let path = directory.join(name);
+        let metadata = fs::symlink_metadata(&path)?;
+        total += if metadata.is_dir() {
+            bytes_in(&path)?
+        } else {
+            metadata.len()
+        };
+    }
+    Ok(total)
+}
+
 /// The newest backup file in a cluster's directory.
 pub(crate) fn newest(directory: &Path) -> Option<PathBuf> {
     let files = fs::read_dir(directory).ok()?.flatten().map(|it| it.path());

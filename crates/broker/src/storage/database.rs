@@ -50,6 +50,11 @@ pub(crate) mod keys {
         format!("{BINDINGS}{cluster}/{id}")
     }
 
+    /// The name of the cluster in a binding's key; `None` for any other key.
+    pub(crate) fn cluster_of_binding(key: &str) -> Option<&str> {
+        Some(key.strip_prefix(BINDINGS)?.split_once('/')?.0)
+    }
+
     /// Holds the cluster's number of hosts. Unlike the cluster's record, it rarely changes, so quota checks rarely conflict.
     pub(crate) fn usage(tenant: &str, cluster: &str) -> String {
         format!("usage/{tenant} {cluster}")

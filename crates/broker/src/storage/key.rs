@@ -8,6 +8,7 @@ use std::path::Path;
 use age::{Decryptor, Encryptor, IdentityFile, NoCallbacks};
 use anyhow::{Context as _, Result, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
@@ -20,6 +21,7 @@ const MAX_KEY_FILE: u64 = 64 * 1024;
 pub const RETIRED: &str = "# retired";
 
 /// An identity file. Data is encrypted to all of its keys that are not [retired](RETIRED), and any key decrypts.
+#[derive(Clone)]
 pub struct Key {
     all: Zeroizing<String>,
     /// How many of them, from the start, encrypt.
@@ -73,6 +75,24 @@ impl Key {
         self.all
             .lines()
             .map(move |it| TokenKey::derive(it, cluster))
+    }
+
+    /// The password for a new repository of a cluster's volumes. Every attempt at the first backup gets the same one, and so the
+    /// same repository. The newest key opens the backup file that stores the password, so it gains no power.
+    #[must_use]
+    pub fn volume_password(&self, cluster: &str) -> Zeroizing<String> {
+        let newest = self.all.lines().next().unwrap_or_default();
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, newest.as_bytes());
+        let tag = hmac::sign(
+            &secret,
+            format!("gatehouse volume password {cluster}").as_bytes(),
+        );
+        Zeroizing::new(
+            tag.as_ref()
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
+        )
     }
 
     fn public_keys(&self) -> impl Iterator<Item = age::pq::Recipient> {

@@ -12,6 +12,7 @@ use store::{Batch, Event, KeyValue, LeaseId, Listing, Revision};
 
 pub(crate) use self::job::Job;
 use self::queue::Queue;
+use crate::decisions::lanes::LaneLoad;
 use crate::decisions::schedule::{self, Lane, Task};
 use crate::model::clock::{self, Millis};
 use crate::model::infrastructure::Infrastructure;
@@ -21,6 +22,8 @@ use crate::storage::database::{DatabaseError, decode, keys};
 
 /// Waiting threads look again this often, in case the clock was set.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// While tasks run, one of them may become slow and so make room.
+const BUSY_WAIT: Duration = Duration::from_secs(1);
 /// How long a request waits for the view to catch up with the store.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -63,7 +66,7 @@ struct State {
     is_following: bool,
     is_stopping: bool,
     queues: [Queue; Lane::ALL.len()],
-    /// The time, task and tenant of each queued record.
+    /// The time, task and group of each queued record. A binding's group is its cluster, and a cluster's its tenant.
     due: HashMap<String, (Millis, Task, String)>,
     jobs: HashMap<String, Job>,
 }
@@ -190,8 +193,8 @@ impl View {
 
     fn requeue_subject(&self, state: &mut State, subject: &str) {
         let key = record_of(subject);
-        if let Some((at, task, tenant)) = state.due.remove(subject) {
-            state.queues[task.lane() as usize].remove(&tenant, &(at, subject.to_owned()));
+        if let Some((at, task, group)) = state.due.remove(subject) {
+            state.queues[task.lane() as usize].remove(&group, &(at, subject.to_owned()));
         }
         let at = self.policy.at(state.controls, clock::now());
         if let Some((job, cluster)) = state.jobs.get(subject).zip(state.clusters.get(key))
@@ -217,9 +220,9 @@ impl View {
             }
         };
         if let Some(((at, task), (tenant, _))) = due.zip(state.owner(key)) {
-            let tenant = tenant.to_owned();
-            state.queues[task.lane() as usize].insert(&tenant, (at, subject.to_owned()));
-            state.due.insert(subject.to_owned(), (at, task, tenant));
+            let group = keys::cluster_of_binding(key).unwrap_or(tenant).to_owned();
+            state.queues[task.lane() as usize].insert(&group, (at, subject.to_owned()));
+            state.due.insert(subject.to_owned(), (at, task, group));
             self.queued[task.lane() as usize].notify_one();
         }
     }
@@ -233,13 +236,13 @@ impl View {
                 Some((at, job)) if at <= now => {
                     state.jobs.insert(job.subject(), job.clone());
                     self.requeue(&mut state, &job.key);
-                    // Another thread takes over the wait for the next one.
-                    self.queued[lane as usize].notify_one();
                     return Some(job);
                 }
-                Some((at, _)) => Duration::from_millis(at - now).min(LONGEST_WAIT),
+                Some((at, _)) => Duration::from_millis(at - now),
                 None => LONGEST_WAIT,
             };
+            let is_busy = state.jobs.values().any(|job| job.task.lane() == lane);
+            let wait = wait.min(if is_busy { BUSY_WAIT } else { LONGEST_WAIT });
             let waited = self.queued[lane as usize].wait_timeout(state, wait);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -254,6 +257,7 @@ impl View {
             .wait_timeout_while(self.lock(), limit, |it| it.revision < seen);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         state.jobs.remove(&job.subject());
+        self.queued[job.task.lane() as usize].notify_one();
         self.requeue(&mut state, &job.key);
     }
 
@@ -410,17 +414,30 @@ impl State {
         Some(&mut self.rollouts[subject as usize])
     }
 
-    /// The lane's earliest task whose tenant has less than its share.
+    /// The lane's earliest task that may start. A cluster runs one binding at a time, so that one which hangs leaves its tenant's share
+    /// to the other clusters.
     fn first(&self, lane: Lane, config: &BrokerConfig) -> Option<(Millis, Job)> {
         let may_work = self.is_following && self.is_leader(config);
         let (config, now) = (&config.operations, Instant::now());
         let running = || self.jobs.values().filter(|it| it.task.lane() == lane);
-        let has_room = lane.has_room(running().map(|it| now - it.started), config);
-        let lease = self.lease.filter(|_| may_work && has_room)?;
-        let may_start =
-            |tenant: &str| running().filter(|it| it.tenant == tenant).count() < lane.share(config);
-        let ((at, subject), tenant) = self.queues[lane as usize].first(may_start)?;
+        let load = LaneLoad::new(
+            lane,
+            config,
+            running().map(|job| (&*job.tenant, now - job.started)),
+        );
+        let lease = self.lease.filter(|_| may_work && !load.is_closed())?;
+        let may_start = |subject: &str| {
+            let key = record_of(subject);
+            let is_cluster_busy = keys::cluster_of_binding(key).is_some_and(|cluster| {
+                running().any(|job| keys::cluster_of_binding(&job.key) == Some(cluster))
+            });
+            let queued = self.owner(key).zip(self.due.get(subject));
+            !is_cluster_busy
+                && queued.is_some_and(|((tenant, _), (_, task, _))| load.may_start(tenant, *task))
+        };
+        let (at, subject) = self.queues[lane as usize].first(may_start)?;
         let key = record_of(subject);
+        let (tenant, operation) = self.owner(key)?;
         let contacted = self.clusters.get(key).filter(|_| lane == Lane::Backups);
         let job = Job {
             key: key.to_owned(),
@@ -429,8 +446,8 @@ impl State {
             cancelled: Arc::default(),
             started: now,
             deadline: now + lane.timeout(config),
-            tenant: tenant.clone(),
-            operation: self.owner(key)?.1.id.clone(),
+            tenant: tenant.to_owned(),
+            operation: operation.id.clone(),
             nodes: contacted
                 .iter()
                 .flat_map(|it| it.working_nodes())

@@ -9,6 +9,7 @@ use super::claim::Claim;
 use super::{attempt, cancelled};
 use crate::decisions::schedule;
 use crate::driver::{Context, NodeFacts};
+use crate::model::bounds::{MAX_CLUSTER_CA_BYTES, MAX_TOKEN_BYTES};
 use crate::model::clock::{self, Millis};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Binding, Cluster, OperationKind, Phase};
@@ -76,6 +77,20 @@ fn work(claim: &Claim<'_>, binding: &Binding) -> Result<Option<(String, Millis)>
         broker
             .driver
             .grant(&target, &binding.credential, &binding.access, &context)?;
+    // On a single host the tenant runs the API server, and all tenants share the store.
+    let router_ca_bytes = broker.driver.router_ca()?.map_or(0, |ca| ca.len());
+    let max_kubeconfig_bytes = MAX_TOKEN_BYTES + 2 * MAX_CLUSTER_CA_BYTES.max(router_ca_bytes);
+    if credentials.token.len() > MAX_TOKEN_BYTES
+        || credentials.kubeconfig.len() > max_kubeconfig_bytes
+    {
+        return Err(Failure::new(
+            FailureKind::Rejected,
+            format!(
+                "the cluster's API server returned a token or a CA bundle of more than {} KiB: restore its original settings",
+                MAX_TOKEN_BYTES / 1024
+            ),
+        ));
+    }
     let text = Zeroizing::new(serde_json::json!(credentials).to_string());
     let encrypted = broker.key.encrypt(text.as_bytes());
     let encrypted = encrypted.map_err(|error| {

@@ -35,6 +35,12 @@ pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
             tenant: cluster.tenant.clone(),
             role: *role,
             size: *initial_size,
+            tenant_limit: Some(limits::tenant_hosts(
+                &cluster,
+                &session.shape,
+                *role,
+                &session.at(),
+            )),
         })?;
         let now = session.at().now;
         let recorded = session.update(|cluster| {

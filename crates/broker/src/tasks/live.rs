@@ -118,6 +118,9 @@ impl Backend for Claim<'_> {
             order: Some(sealed_order::seal(&self.broker.key, &order, clock::now())),
             ..self.target(desired)
         };
+        self.broker
+            .driver
+            .set_owner(&target, &desired.cluster.tenant);
         let result = self.broker.driver.apply(&target, context);
         self.after_installation(desired, result)
     }
@@ -127,7 +130,12 @@ impl Backend for Claim<'_> {
     }
 
     fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure> {
-        let report = self.broker.driver.check(&self.target(desired), context)?;
+        let target = self.target(desired);
+        // An older broker has created the cluster, or the route registry has lost its data.
+        self.broker
+            .driver
+            .set_owner(&target, &desired.cluster.tenant);
+        let report = self.broker.driver.check(&target, context)?;
         // A record that was adopted, or that an older broker has written, does not know its keys.
         if report.is_converged() {
             self.confirm_token_keys(desired)?;
@@ -142,10 +150,11 @@ impl Backend for Claim<'_> {
         context: &dyn Context,
     ) -> Result<(), Failure> {
         let file = backups::path(&self.broker.config.backups, &desired.cluster.name, file);
-        let result = self
-            .broker
+        let target = self.target(desired);
+        self.broker
             .driver
-            .restore(&self.target(desired), &file, context);
+            .set_owner(&target, &desired.cluster.tenant);
+        let result = self.broker.driver.restore(&target, &file, context);
         self.after_installation(desired, result)
     }
 
@@ -177,7 +186,10 @@ impl Backend for Claim<'_> {
                 .backup(&self.target(desired), Some(partial), rules, context)
         };
         let added =
-            backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it))??;
+            backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it));
+        let added = added
+            .flatten()
+            .inspect_err(|_| self.charge_leftovers(desired))?;
         self.share(desired).map(|()| added)
     }
 
@@ -188,7 +200,8 @@ impl Backend for Claim<'_> {
         context: &dyn Context,
     ) -> Result<BackupReport, Failure> {
         let driver = &self.broker.driver;
-        let report = driver.backup(&self.target(desired), None, rules, context)?;
+        let report = driver.backup(&self.target(desired), None, rules, context);
+        let report = report.inspect_err(|_| self.charge_leftovers(desired))?;
         self.share(desired).map(|()| report)
     }
 
@@ -203,6 +216,7 @@ impl Backend for Claim<'_> {
             .driver
             .change_volumes(&self.target(desired), change, context);
         // A restore that fails may have added an undo point too.
+        self.charge_leftovers(desired);
         self.share(desired).and(result)
     }
 
@@ -259,6 +273,28 @@ impl Backend for Claim<'_> {
 }
 
 impl Claim<'_> {
+    /// Charges the tenant for all that its cluster's directory holds, after an attempt that reports no size.
+    fn charge_leftovers(&self, desired: &Desired<'_>) {
+        let name = &desired.cluster.name;
+        let measured = backups::bytes_in(&self.broker.config.backups.directory.join(name));
+        let recorded = measured
+            .map_err(|error| error.to_string())
+            .and_then(|bytes| {
+                let updated = self.update(&|cluster| {
+                    volumes::record_directory(cluster, bytes);
+                    Ok(())
+                });
+                updated.map_err(|failure| failure.message)
+            });
+        if let Err(error) = recorded {
+            tracing::warn!(
+                cluster = name,
+                error,
+                "cannot record the size of a cluster's backups"
+            );
+        }
+    }
+
     /// Passes the result of an apply or a restore on. One that skipped only workers has reached every master.
     fn after_installation(
         &self,

@@ -11,6 +11,8 @@ use crate::shared::Broker;
 use crate::storage::database::{Transaction, keys};
 use crate::storage::view;
 
+const POOL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// What an order for the instance ID of a deleted cluster means.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ids {
@@ -223,6 +225,15 @@ pub(crate) async fn live(
         .filter(|it| it.phase != Phase::Deleted))
 }
 
+/// The pool also checks the quota when it leases a host, so a count that is late or missing only delays the refusal.
+async fn quarantined_hosts(broker: &Broker, tenant: &str) -> usize {
+    let driver = std::sync::Arc::clone(&broker.driver);
+    let tenant = tenant.to_owned();
+    let counted = tokio::task::spawn_blocking(move || driver.quarantined_hosts(&tenant));
+    let counted = tokio::time::timeout(POOL_TIMEOUT, counted).await;
+    counted.ok().and_then(Result::ok).unwrap_or(0)
+}
+
 /// Stores a cluster if its tenant's quota allows it. `false` after a conflict.
 async fn commit(
     broker: &Broker,
@@ -236,7 +247,14 @@ async fn commit(
     let used = before.and_then(Cluster::usage);
     if let Some(hosts) = cluster.usage().filter(|it| Some(*it) > used) {
         let usage = transaction.all(&keys::usage(&cluster.tenant, "")).await?;
-        orders::check_quota(&usage, used, hosts, broker.config.quota_of(&cluster.tenant))?;
+        let quota = broker.config.quota_of(&cluster.tenant);
+        orders::check_quota(&usage, used, hosts, quota)?;
+        let wanted = usage.iter().sum::<usize>() + hosts - used.unwrap_or(0);
+        orders::check_quarantine(
+            wanted,
+            quarantined_hosts(broker, &cluster.tenant).await,
+            quota,
+        )?;
     }
     transaction.put_cluster(before, cluster);
     let is_committed = transaction.commit().await?.is_some();

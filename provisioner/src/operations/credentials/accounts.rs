@@ -24,6 +24,9 @@ const ROLE: &str = "gatehouse/role";
 const FOR_NAMESPACE: &str = "gatehouse/namespace";
 const EXPIRES: &str = "gatehouse/expires";
 
+/// The expired credentials that one creation deletes. A tenant can list any number of them.
+const MAX_CLEARED: usize = 5;
+
 const ACCOUNTS: &str = "serviceaccounts";
 const ROLE_BINDINGS: &str = "rolebindings.rbac.authorization.k8s.io";
 const CLUSTER_ROLE_BINDINGS: &str = "clusterrolebindings.rbac.authorization.k8s.io";
@@ -41,10 +44,14 @@ pub(super) fn create(access: &Access, now: &str, site: &Site<'_>) -> anyhow::Res
             "the namespace {namespace} does not exist: create it first"
         )));
     }
+    let mut cleared = 0;
     for held in list(site)? {
         if held.expires.as_str() <= now && !held.expires.is_empty() {
             // Its token is worth nothing any more; the account and its rights are cleared away.
-            revoke(&held.name, site)?;
+            if cleared < MAX_CLEARED {
+                revoke(&held.name, site)?;
+                cleared += 1;
+            }
         } else if held.name == name && !held.expires.is_empty() {
             bail!(crate::model::error::Error::Invalid(format!(
                 "the credential {name} already exists and expires at {}: revoke it first, or \

@@ -1,11 +1,14 @@
-//! The audit log: lines of JSON in the journals of the brokers' hosts.
+//! The audit log: lines of JSON on the brokers' hosts.
+//!
+//! The broker and the operators' commands each have files of their own, and also write to the journal. The journal alone has the
+//! entries of older versions.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
 use config::platform::PlatformSpec;
-use daemon::timestamp::rfc3339;
+use daemon::timestamp::{from_unix_seconds, rfc3339};
 use serde::{Deserialize, Serialize};
 
 use crate::host::environment::Environment;
@@ -16,8 +19,10 @@ use crate::model::render::platform::BROKER_UNIT;
 /// The journal's `SYSLOG_IDENTIFIER` of operators' commands. The broker's entries are in its own log.
 pub(crate) const IDENTIFIER: &str = "gatehouse-audit";
 const TARGET: &str = "audit";
-/// The most entries that are read from one host.
-const MAX_ENTRIES: usize = 10_000;
+/// The entries of operators' commands. Only root can write it, and nothing expires in it.
+pub(crate) const COMMANDS_FILE: &str = "/var/log/gatehouse-audit.jsonl";
+/// The lines that one request reads, which keeps its response within the agent's limit.
+const PAGE_LINES: usize = 10_000;
 
 /// Who did what, from where.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -77,7 +82,9 @@ pub(crate) fn record(site: &Site<'_>, action: &str) {
         .and_then(|it| site.facts(it, query).ok()?.setup.ssh_client);
     let from = client.map_or_else(|| "unknown".to_owned(), |it| it.to_string());
     let line = line(author(&site.environment.holder), &from, action) + "\n";
-    let write = |host: &str| site.run(host, &["systemd-cat", "--identifier", IDENTIFIER], &line);
+    let script =
+        format!("umask 077; tee -a {COMMANDS_FILE} | systemd-cat --identifier {IDENTIFIER}");
+    let write = |host: &str| site.run(host, &["bash", "-o", "pipefail", "-c", &script], &line);
     for (host, result) in hosts.iter().zip(site.on_all(&hosts, write)) {
         if let Err(error) = result {
             site.environment.notice(&format!(
@@ -97,11 +104,6 @@ pub fn audit_log(
     environment: &Environment<'_>,
 ) -> Result<Vec<AuditEntry>, Error> {
     let site = Site::reach_masters(&spec.edge, environment)?;
-    // Any user can claim an identifier, but neither root's ID nor a unit.
-    let script = format!(
-        r#"journalctl -q -n0 --since "$0" && journalctl -q -a -o cat --since "$0" _SYSTEMD_UNIT={BROKER_UNIT} + SYSLOG_IDENTIFIER={IDENTIFIER} _UID=0 |
-        grep -F '"target":"{TARGET}"' | tail -n {MAX_ENTRIES}"#
-    );
     let mut entries = BTreeSet::new();
     for host in site.masters() {
         if site.host(host).is_err() {
@@ -110,16 +112,65 @@ pub fn audit_log(
             ));
             continue;
         }
-        let text = site
-            .run(host, &["sh", "-c", &script, since], "")
-            .context(host.to_owned())?;
-        if text.lines().count() == MAX_ENTRIES {
-            environment.notice(&format!(
-                "warning: only the newest {MAX_ENTRIES} entries of {host} are shown"
-            ));
-        }
-        let lines = text.lines().flat_map(serde_json::from_str::<Line>);
-        entries.extend(lines.filter(|it| it.target == TARGET).map(|it| it.entry));
+        entries.extend(entries_of(&site, host, since).context(host.to_owned())?);
     }
     Ok(entries.into_iter().collect())
+}
+
+fn entries_of(site: &Site<'_>, host: &str, since: &str) -> Result<Vec<AuditEntry>> {
+    let described = site.run(host, &["systemd-analyze", "timestamp", "--", since], "")?;
+    let start = start_seconds(&described)
+        .with_context(|| format!("{since} is not a time: use one such as -7d or 2026-12-01"))?;
+    let first_timestamp = rfc3339(from_unix_seconds(start));
+    let directory = format!(
+        "{}/broker/{}",
+        agent::layout::STATE,
+        broker::storage::audit_files::DIRECTORY
+    );
+    let listed = site.run(
+        host,
+        &["sh", "-c", r#"[ ! -d "$0" ] || ls "$0""#, &directory],
+        "",
+    )?;
+    // A file's name starts with its date, as a timestamp does.
+    let days = listed
+        .lines()
+        .filter(|name| name.get(..10) >= first_timestamp.get(..10));
+    let files = days
+        .map(|name| format!("{directory}/{name}"))
+        .chain([COMMANDS_FILE.to_owned()]);
+    let mut sources =
+        Vec::from_iter(files.map(|file| (r#"[ ! -f "$0" ] || cat "$0""#.to_owned(), file)));
+    // Any user can claim an identifier, but neither root's ID nor a unit.
+    let journal = format!(
+        r#"journalctl -q -a -o cat --since "$0" _SYSTEMD_UNIT={BROKER_UNIT} + SYSLOG_IDENTIFIER={IDENTIFIER} _UID=0 | grep -vF '"filed":true'"#
+    );
+    sources.push((journal, format!("@{start}")));
+    let mut entries = Vec::new();
+    for (command, argument) in sources {
+        for page in 0.. {
+            let first = page * PAGE_LINES + 1;
+            let script = format!(
+                r#"{{ {command}; }} | grep -aF '"target":"{TARGET}"' | tail -n +{first} | head -n {PAGE_LINES}"#
+            );
+            let text = site.run(host, &["sh", "-c", &script, &argument], "")?;
+            let lines = text.lines().flat_map(serde_json::from_str::<Line>);
+            entries.extend(
+                lines
+                    .filter(|line| line.target == TARGET)
+                    .map(|line| line.entry),
+            );
+            if text.lines().count() < PAGE_LINES {
+                break;
+            }
+        }
+    }
+    entries.retain(|entry| entry.timestamp >= first_timestamp);
+    Ok(entries)
+}
+
+/// The seconds since 1970 in the output of `systemd-analyze timestamp`.
+fn start_seconds(described: &str) -> Option<u64> {
+    let (_, rest) = described.split_once("UNIX seconds: @")?;
+    rest.split(['.', '\n']).next()?.parse().ok()
 }

@@ -130,7 +130,7 @@ impl utoipa::IntoResponses for Error {
             ),
             (
                 429,
-                "Too many failed logins, or too many readers of the access log",
+                "The account exceeds its share of the API, or there are too many failed logins or readers of the access log",
             ),
             (503, "Repeat the request later"),
         ]

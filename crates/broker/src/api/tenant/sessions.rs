@@ -52,11 +52,12 @@ pub(super) async fn log_in_with_password(
     let origin = origin(&api, peer, &headers);
     let source = Source::of(SocketAddr::new(origin.address, 0));
     verify(&api, &login, source, &entry)?;
+    let _in_flight = api.admit(&login.account, &entry).await?;
     let started = api
         .logins
         .start_for_account(&api.broker, &login.account, origin)
         .await?;
-    Ok(new_session(started, &entry))
+    Ok(new_session(started, &entry, &api))
 }
 
 fn origin(api: &Api, peer: SocketAddr, headers: &HeaderMap) -> Origin {
@@ -84,7 +85,7 @@ fn verify(api: &Api, login: &PasswordLogin, source: Source, entry: &Entry) -> Re
     let verified = api.logins.accounts.verify(&login.account, &login.password);
     verified.map(drop).map_err(|account| {
         attempts.fail(source, &login.account, now);
-        entry.rejected(account, &api.failures);
+        entry.rejected(account, &api.accounting.audit_log);
         Error::new(
             StatusCode::UNAUTHORIZED,
             "the account or the password is wrong",
@@ -140,13 +141,18 @@ pub(super) async fn log_in_with_code(
         .start_with_code(&api.broker, redirect, login, origin(&api, peer, &headers))
         .await;
     match &started {
-        Err(LoginError::Provider(_)) => entry.rejected(None, &api.failures),
+        Err(LoginError::Provider(_)) => entry.rejected(None, &api.accounting.audit_log),
         Err(LoginError::NoAccount { name, .. }) => {
-            entry.served(&format!("user {name}"), StatusCode::FORBIDDEN);
+            entry.served(
+                &format!("user {name}"),
+                None,
+                StatusCode::FORBIDDEN,
+                &api.accounting.audit_log,
+            );
         }
         Ok(_) | Err(LoginError::NoSession | LoginError::NoApiToken | LoginError::Store(_)) => {}
     }
-    Ok(new_session(started?, &entry))
+    Ok(new_session(started?, &entry, &api))
 }
 
 /// Reads the session
@@ -195,8 +201,8 @@ pub(super) async fn end_session(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn new_session((token, user): (String, User), entry: &Entry) -> Json<NewSession> {
-    entry.served(&user.who(), StatusCode::OK);
+fn new_session((token, user): (String, User), entry: &Entry, api: &Api) -> Json<NewSession> {
+    entry.served(&user.who(), None, StatusCode::OK, &api.accounting.audit_log);
     Json(NewSession {
         token,
         session: user.session(),

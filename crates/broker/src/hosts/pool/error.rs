@@ -6,6 +6,9 @@ pub enum PoolError {
     /// No host has the requested size, so a retry is futile.
     #[error("{0}")]
     NoCapacity(String),
+    /// Hosts that await reinstallation fill the tenant's quota.
+    #[error("{0}")]
+    OverQuota(String),
     /// The request is invalid, or not allowed in the host's state.
     #[error("{0}")]
     Rejected(String),

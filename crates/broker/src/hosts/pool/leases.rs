@@ -22,6 +22,8 @@ use crate::model::clock::Millis;
 
 /// Format 1 lacks `released`, and format 2 `seen_keys` and `hook`.
 pub(super) const FORMAT: u32 = 3;
+/// How the stored reason of a host starts that failed a preflight check. No tenant has had access to it.
+const UNFIT: &str = "unfit: ";
 const MAX_REASON_CHARS: usize = 500;
 /// Of one host. An image with a fixed key repeats the latest.
 const MAX_SEEN_KEYS: usize = 30;
@@ -201,6 +203,7 @@ impl Leases {
         if let Some(index) = self.0.iter().position(has_key) {
             return Ok(&mut self.0[index]);
         }
+        self.check_tenant_limit(request)?;
         let compromised = self.compromised();
         let is_usable =
             |it: &Record| it.state == State::Free && !compromised.contains_key(&*it.name);
@@ -223,6 +226,31 @@ impl Leases {
             tenant: request.tenant.clone(),
         });
         Ok(&mut self.0[index])
+    }
+
+    /// The broker limits the hosts in use, but only the pool knows when a released one is clean again.
+    fn check_tenant_limit(&self, request: &Acquire) -> Result<(), PoolError> {
+        let is_own = |record: &&Record| {
+            record
+                .lease()
+                .is_some_and(|lease| lease.tenant == request.tenant)
+        };
+        let own = || self.0.iter().filter(is_own);
+        let leased = own()
+            .filter(|record| matches!(record.state, State::Leased(_)))
+            .count();
+        let dirty = own()
+            .filter(|record| record.awaits_reinstallation())
+            .count();
+        match request.tenant_limit {
+            Some(limit) if dirty > 0 && leased + dirty >= limit => {
+                Err(PoolError::OverQuota(format!(
+                    "the tenant {} has {leased} hosts and {dirty} that await reinstallation, and may have {limit}: see `provisioner pool status`",
+                    request.tenant
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn list(&self, cluster: &str) -> Vec<Listed> {
@@ -334,6 +362,15 @@ impl Record {
         }
     }
 
+    /// Whether its last tenant has released it after using it, and it is not clean yet.
+    pub(super) fn awaits_reinstallation(&self) -> bool {
+        match &self.state {
+            State::Reimaging { .. } => true,
+            State::Quarantined { reason, .. } => !reason.starts_with(UNFIT),
+            State::Unverified | State::Free | State::Leased(_) => false,
+        }
+    }
+
     fn fingerprints(&self) -> Vec<String> {
         let keys = self
             .host_key
@@ -388,7 +425,7 @@ impl Record {
                 let reason = request.reason.as_deref().unwrap_or("no reason was given");
                 self.state = State::Quarantined {
                     lease: lease.clone(),
-                    reason: format!("unfit: {}", one_line(reason)),
+                    reason: format!("{UNFIT}{}", one_line(reason)),
                 };
             }
             Condition::Unused | Condition::Used => {}

@@ -28,6 +28,8 @@ pub struct HostStatus {
     pub host_key: Option<String>,
     /// Why it is not leased although it is free: a tenant has had its SSH host key.
     pub blocked: Option<String>,
+    /// Whether it is quarantined and counts against that tenant's quota.
+    pub charged: bool,
 }
 
 impl HostStatus {
@@ -60,6 +62,7 @@ impl HostStatus {
             state,
             host_key: record.host_key.clone(),
             blocked: compromise.cloned(),
+            charged: record.awaits_reinstallation() && !is_busy,
             cluster: record.lease().map(|it| it.cluster.clone()),
             tenant: record.lease().map(|it| it.tenant.clone()),
             reason: match record.is_listed {

@@ -21,6 +21,7 @@ fn pool(hosts: &[PoolHost]) -> Leases {
 
 fn request(key: &str, size: Size) -> Acquire {
     Acquire {
+        tenant_limit: None,
         cluster: "k1".to_owned(),
         key: key.to_owned(),
         tenant: "acme".to_owned(),
@@ -232,4 +233,45 @@ fn a_hook_on_another_machine_counts_as_running_until_its_timeout() {
         ],
         [1, 0, 0]
     );
+}
+
+#[test]
+fn a_used_host_counts_against_its_last_tenant_until_it_is_clean() {
+    for (condition, is_charged) in [
+        (Condition::Used, true),
+        (Condition::Unfit, false),
+        (Condition::Unused, false),
+    ] {
+        let mut leases = pool(&[
+            host("a", 1, Small),
+            host("b", 2, Small),
+            host("c", 3, Small),
+        ]);
+        let limited = |key, tenant: &str| Acquire {
+            tenant: tenant.to_owned(),
+            tenant_limit: Some(1),
+            ..request(key, Small)
+        };
+        let record = leases.acquire(&limited("k", "acme"), false).unwrap();
+        let release = Release {
+            cluster: "k1".to_owned(),
+            key: "k".to_owned(),
+            id: "a".to_owned(),
+            condition,
+            reason: None,
+        };
+        record.release_if_unused(&release, false);
+        record.release(false, false);
+        let refusal = leases.acquire(&limited("l", "acme"), false).err();
+        assert_eq!(
+            matches!(refusal, Some(PoolError::OverQuota(_))),
+            is_charged,
+            "{condition:?}"
+        );
+        leases.acquire(&limited("m", "globex"), false).unwrap();
+        if is_charged {
+            leases.mark_clean("a", None).unwrap();
+            leases.acquire(&limited("l", "acme"), false).unwrap();
+        }
+    }
 }

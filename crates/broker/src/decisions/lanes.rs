@@ -1,0 +1,182 @@
+//! Whether a tenant may start another task in a lane. Pure.
+//!
+//! A tenant can make its own tasks hang, so no tenant's first task waits until another tenant's has finished. A first task that the
+//! tenant has asked for starts at once. The broker's own chores are all due together after a restart, so those are paced: each waits
+//! only for tasks that are not slow yet. A tenant's further tasks need room in the lane, and take at most the tenant's share of it.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use config::broker::Operations;
+
+use crate::decisions::schedule::{Lane, Task};
+
+/// A task that has run for this long is waiting for its cluster, and loads the broker little.
+const SLOW_TASK: Duration = Duration::from_secs(15);
+const SLOW_BACKUP: Duration = Duration::from_secs(60);
+
+/// The tasks that run in one lane.
+pub(crate) struct LaneLoad<'a> {
+    lane: Lane,
+    config: &'a Operations,
+    by_tenant: HashMap<&'a str, TenantLoad>,
+    running: usize,
+    /// The number of tasks that are not slow yet, and that of their tenants.
+    recent: usize,
+    recent_tenants: usize,
+}
+
+#[derive(Default)]
+struct TenantLoad {
+    running: usize,
+    has_recent_task: bool,
+}
+
+impl<'a> LaneLoad<'a> {
+    /// `running` has the tenant of each task, and the time since its start.
+    pub(crate) fn new(
+        lane: Lane,
+        config: &'a Operations,
+        running: impl Iterator<Item = (&'a str, Duration)>,
+    ) -> Self {
+        let slow = if lane == Lane::Backups {
+            SLOW_BACKUP
+        } else {
+            SLOW_TASK
+        };
+        let mut load = Self {
+            lane,
+            config,
+            by_tenant: HashMap::new(),
+            running: 0,
+            recent: 0,
+            recent_tenants: 0,
+        };
+        for (tenant, age) in running {
+            let own = load.by_tenant.entry(tenant).or_default();
+            own.running += 1;
+            load.running += 1;
+            if age < slow {
+                load.recent += 1;
+                load.recent_tenants += usize::from(!own.has_recent_task);
+                own.has_recent_task = true;
+            }
+        }
+        load
+    }
+
+    pub(crate) fn may_start(&self, tenant: &str, task: Task) -> bool {
+        match (self.by_tenant.get(tenant), task) {
+            (None, Task::Chore(_)) => self.recent_tenants < self.pace(),
+            (None, _) => true,
+            (Some(own), _) => own.running < self.share() && self.has_room(),
+        }
+    }
+
+    /// Whether no task at all can start, which saves a walk through the queue.
+    pub(crate) fn is_closed(&self) -> bool {
+        let has_only_chores = matches!(self.lane, Lane::Maintenance | Lane::Checks);
+        has_only_chores && self.recent_tenants >= self.pace() && !self.has_room()
+    }
+
+    fn capacity(&self) -> usize {
+        match self.lane {
+            Lane::Orders | Lane::Bindings => self.config.orders,
+            Lane::Maintenance => self.config.maintenance,
+            Lane::Checks => self.config.checks,
+            Lane::Backups => 4 * self.config.backups,
+        }
+    }
+
+    fn share(&self) -> usize {
+        match self.lane {
+            Lane::Backups => 2,
+            _ => self.capacity().div_ceil(2),
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.running < self.capacity()
+            && (self.lane != Lane::Backups || self.recent < self.config.backups)
+    }
+
+    /// How many tenants may have recent tasks before the next tenant's chore has to wait.
+    fn pace(&self) -> usize {
+        match self.lane {
+            Lane::Backups if self.running < self.capacity() => self.config.backups,
+            // Backups may be slow because the broker's host is overloaded.
+            Lane::Backups => 1,
+            _ => self.capacity(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::fixtures;
+    use crate::model::record::Chore;
+
+    const CHECK: Task = Task::Chore(Chore::Check);
+    const BACKUP: Task = Task::Chore(Chore::Backup);
+    const TASKS: [Task; 6] = [
+        Task::Order,
+        Task::Binding,
+        Task::Volumes,
+        Task::Chore(Chore::Repair),
+        CHECK,
+        BACKUP,
+    ];
+
+    /// `running` has each task's tenant and its age in seconds.
+    fn may_start(tenant: u8, task: Task, running: &[(u8, u64)]) -> bool {
+        let config = fixtures::config().operations;
+        let named = Vec::from_iter(
+            running
+                .iter()
+                .map(|(tenant, age)| (tenant.to_string(), Duration::from_secs(*age))),
+        );
+        let load = LaneLoad::new(
+            task.lane(),
+            &config,
+            named.iter().map(|(name, age)| (name.as_str(), *age)),
+        );
+        let result = load.may_start(&tenant.to_string(), task);
+        assert!(!(result && load.is_closed()));
+        result
+    }
+
+    proptest! {
+        #[test]
+        fn no_number_of_stuck_tasks_keeps_a_tenant_from_its_first(stuck in prop::collection::vec((1..50_u8, 60..100_000_u64), 0..200)) {
+            for task in TASKS {
+                prop_assert!(may_start(0, task, &stuck), "{task:?}");
+            }
+        }
+
+        #[test]
+        fn a_tenants_first_request_never_waits(others in prop::collection::vec((1..50_u8, 0..100_u64), 0..200)) {
+            for task in [Task::Order, Task::Binding, Task::Volumes] {
+                prop_assert!(may_start(0, task, &others), "{task:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_tenant_has_half_of_a_lane_if_there_is_room() {
+        assert!(may_start(0, Task::Order, &[(0, 99); 3]));
+        assert!(!may_start(0, Task::Order, &[(0, 99); 4]));
+        let full = Vec::from_iter((0..8).map(|tenant| (tenant, 99)));
+        assert!(!may_start(0, Task::Order, &full));
+    }
+
+    #[test]
+    fn the_chores_of_many_tenants_do_not_all_start_at_once() {
+        let mut running = Vec::from_iter((1..=8).map(|tenant| (tenant, 1)));
+        assert!(!may_start(0, CHECK, &running) && !may_start(0, BACKUP, &running));
+        running[0].1 = 7200;
+        assert!(may_start(0, CHECK, &running) && may_start(0, BACKUP, &running));
+    }
+}
