@@ -33,6 +33,7 @@ mod migrations;
 mod mixes;
 mod monitoring;
 mod mutants;
+mod neighbours;
 mod nft_floods;
 mod official;
 mod operations;

@@ -47,9 +47,32 @@ fn a_pipeline_runs_a_cluster_and_finds_the_causes_of_its_mistakes() {
     checks.run(|| workloads_and_volumes(&pipeline, &app));
     checks.run(|| access_log(&platform, &pipeline, &app));
     checks.run(|| rotation(&platform, &pipeline));
+    checks.run(|| audit_log_outlasts_the_journal(&platform));
     platform.run_on_cluster(&id, &["verify"]).unwrap();
+    assert_eq!(
+        platform.registered(r#""owner":"acme""#).unwrap(),
+        ["owners"]
+    );
     let delete = pipeline.shell("gatehouse delete shop --yes");
     platform.while_reimaging(|| delete.succeed()).unwrap();
+    assert_eq!(platform.registered(&id).unwrap(), [""; 0]);
+}
+
+fn audit_log_outlasts_the_journal(platform: &Platform) {
+    let entries = || {
+        platform
+            .site
+            .provision(&["platform", "audit"], 0)
+            .unwrap()
+            .stdout
+    };
+    let before = entries();
+    for action in ["platform rotate", "PUT /v1/accounts/acme/clusters/shop"] {
+        assert!(before.contains(action), "{action}: {before}");
+    }
+    let erase = "journalctl --rotate && sleep 2 && journalctl --vacuum-time=1s";
+    platform.on_edge(erase).unwrap();
+    assert_eq!(entries(), before);
 }
 
 #[track_caller]

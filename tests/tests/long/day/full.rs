@@ -143,11 +143,17 @@ impl Day {
 
     /// A login through the router, kubectl with a token of its own, and an update.
     fn use_client(&mut self) -> Result<()> {
+        // The last release created the cluster, and knew no owners.
+        ensure!(
+            self.platform.registered(r#""owner":"acme""#)? == ["owners"],
+            "the cluster has no owner"
+        );
         let user = self.shops[ACME].owner.at_new_home("acme-home")?;
         let account = self.platform.tenant_at("acme", &self.office);
         account.log_in(&user, self.platform.router_address())?;
         let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; \
-            gatehouse logs acme --json | grep -c /api/; gatehouse history acme | grep max_data_loss; gatehouse session end --others; \
+            gatehouse logs acme --host $(kubectl config view --minify | sed -n 's|.*server: https://||p') | grep -c /api/; \
+            gatehouse history acme | grep max_data_loss; gatehouse session end --others; \
             gatehouse api-token create day --role viewer | gatehouse login --token-stdin; kubectl get pods; gatehouse logout";
         user.shell(script).succeed().map(drop)
     }

@@ -208,7 +208,7 @@ impl Platform {
     /// If the route registry does not respond.
     pub fn registered(&self, name: &str) -> Result<Vec<&'static str>> {
         let mut found = Vec::new();
-        for collection in ["zones", "tokens", "instances", "routes"] {
+        for collection in ["zones", "tokens", "instances", "routes", "owners"] {
             let listing = self.on_edge(&format!(
                 "sed 's/^/Authorization: Bearer /' {REGISTRY_TOKEN} | curl -fsS --header @- --cacert {REGISTRY_CA} {}/v1/{collection}",
                 self.registry_url()
