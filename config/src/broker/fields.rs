@@ -305,11 +305,11 @@ declare_mapping! {
     pub struct Operations {
         /// Concurrent creates, updates and deletes. A tenant that has none running can always start one more.
         pub orders: usize = defaulted(integer(1..=256), json!(8)) => orders? as usize,
-        /// Concurrent repairs, host replacements and fleet upgrades. Those that take longer than 15 s do not delay the first of another tenant.
+        /// Concurrent repairs, host replacements and fleet upgrades. Those that take longer than 15 s do not count, and a tenant runs at most half as many.
         pub maintenance: usize = defaulted(integer(1..=256), json!(4)) => maintenance? as usize,
         /// Concurrent backups. Those that take longer than a minute do not count, up to four times as many in all, and never delay the first of another tenant.
         pub backups: usize = defaulted(integer(1..=64), json!(8)) => backups? as usize,
-        /// Concurrent health checks. Those that take longer than 15 s do not delay the first of another tenant.
+        /// Concurrent health checks. Those that take longer than 15 s do not count, and a tenant runs at most half as many.
         pub checks: usize = defaulted(integer(1..=256), json!(8)) => checks? as usize,
         /// How long one attempt may run. It is then cancelled after its running steps. A backup gets at least a day.
         pub timeout: Duration = defaulted(duration().usually(10 * MINUTE, DAY), json!("2h")),

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ::listener::Place;
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
@@ -29,7 +29,7 @@ use axum::{Json, Router};
 use daemon::status_page::with_security_headers;
 
 use self::accounts::Accounts;
-use self::admission::{Admission, RETRY_AFTER_SECONDS};
+use self::admission::Accounting;
 use self::audit_log::{AuditLog, Entry};
 use self::login::Logins;
 use self::response::error;
@@ -43,22 +43,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSION: &str = "x-broker-api-version";
 const REQUEST_IDENTITY: &str = "x-broker-api-request-identity";
 
-/// What both APIs charge an account's requests to.
-struct Accounting {
-    admission: Admission,
-    audit_log: AuditLog,
-}
-
 pub(crate) fn routes(
     broker: &Arc<Broker>,
     auditor: &Arc<Auditor>,
     logins: Logins,
 ) -> std::io::Result<Router> {
     let accounts = Arc::clone(&logins.accounts);
-    let accounting = Arc::new(Accounting {
-        admission: Admission::default(),
-        audit_log: AuditLog::start(broker)?,
-    });
+    let accounting = Arc::new(Accounting::new(AuditLog::start(broker)?));
     Ok(
         tenant::routes(broker, auditor, logins, Arc::clone(&accounting))
             .merge(console::routes())
@@ -208,38 +199,18 @@ async fn admit(
     }
     let demand = Demand {
         account: &account.name,
+        user: None,
         is_marketplace: account.tenant.is_none(),
         is_change: entry.is_audited(),
     };
-    let _in_flight = match accounting.admission.admit(demand).await {
-        Ok(in_flight) => in_flight,
-        Err(excess) => {
-            let description = format!(
-                "too many {}: try again in {RETRY_AFTER_SECONDS} s",
-                excess.subject()
-            );
-            let retry_after = [(RETRY_AFTER, RETRY_AFTER_SECONDS.to_string())];
-            return (
-                retry_after,
-                error(StatusCode::TOO_MANY_REQUESTS, &description),
-            )
-                .into_response();
-        }
-    };
     request.extensions_mut().insert(Arc::clone(&account));
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
-    let response = response.unwrap_or_else(|_| {
+    let who = format!("account {}", account.name);
+    let served = accounting.serve(demand, &entry, &who, next.run(request));
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, served).await;
+    response.unwrap_or_else(|_| {
         error(
             StatusCode::SERVICE_UNAVAILABLE,
             "the request timed out: repeat it",
         )
-    });
-    let who = format!("account {}", account.name);
-    entry.served(
-        &who,
-        Some(&account.name),
-        response.status(),
-        &accounting.audit_log,
-    );
-    response
+    })
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use config::broker::{BrokerConfig, PlansFile, Release};
 use store::Store;
+use tokio::sync::Semaphore;
 
 use crate::decisions::rollout;
 use crate::driver::{self, Driver, ReleaseFeatures, Target};
@@ -16,6 +17,9 @@ use crate::model::traffic::History;
 use crate::storage::database::Transaction;
 use crate::storage::key::Key;
 use crate::storage::view::View;
+
+/// The requests that may wait for the bindings of one cluster.
+const MAX_BINDING_WAITERS: usize = 8;
 
 /// One running broker.
 pub(crate) struct Broker {
@@ -32,6 +36,8 @@ pub(crate) struct Broker {
     /// API responses, by status code.
     pub(crate) responses: Counters<u16>,
     traffic: Mutex<History>,
+    /// By cluster.
+    binding_waiters: Mutex<BTreeMap<String, Arc<Semaphore>>>,
     /// By bundle, which must not change while a cluster uses it.
     features: Mutex<BTreeMap<PathBuf, ReleaseFeatures>>,
 }
@@ -67,6 +73,7 @@ impl Broker {
             tasks: Counters::default(),
             responses: Counters::default(),
             traffic: Mutex::default(),
+            binding_waiters: Mutex::default(),
             features: Mutex::default(),
         }
     }
@@ -122,6 +129,17 @@ impl Broker {
         view.with_clusters(|all| {
             rollout::settings_for_new(last.as_ref(), &view.policy.settings, all)
         })
+    }
+
+    /// The places of the requests that wait for a cluster's bindings.
+    pub(crate) fn binding_waiters(&self, cluster: &str) -> Arc<Semaphore> {
+        let mut all = self
+            .binding_waiters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, places| Arc::strong_count(places) > 1);
+        let places = all.entry(cluster.to_owned());
+        Arc::clone(places.or_insert_with(|| Arc::new(Semaphore::new(MAX_BINDING_WAITERS))))
     }
 
     pub(crate) fn traffic(&self) -> MutexGuard<'_, History> {

@@ -228,6 +228,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_verification_needs_room_for_the_restored_snapshot() {
+        let unattended = Trial {
+            requires_sandbox: true,
+            ..Trial::default()
+        };
+        let error = unattended
+            .check_free_space(Path::new("/"), 1 << 60)
+            .unwrap_err();
+        assert!(error.to_string().ends_with("free some space"), "{error}");
+        Trial::default()
+            .check_free_space(Path::new("/"), 1 << 60)
+            .unwrap();
+    }
+
+    #[test]
     fn a_tmpfs_is_avoided_if_there_is_another_directory() {
         let disk = env!("OUT_DIR");
         assert_eq!(off_memory("/dev/shm", disk), disk);

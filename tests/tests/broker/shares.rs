@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use harness::broker::{Action, Broker, Moment, Verb, until};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use harness::broker::{Action, Broker, Client, Moment, PASSWORD, SERVICE, Verb, until};
+use harness::clients::http1::TlsClient;
 use harness::program;
 use harness::tool::Tool;
 use serde_json::{Value, json};
@@ -92,7 +95,7 @@ fn the_leftovers_of_a_failed_backup_count_against_its_tenant() {
     let broker =
         Broker::start(json!({"backups": {"every": "24h", "quota": "1MiB", "total_quota": "1MiB"}}));
     let backups = broker.world.backups();
-    let _fails = broker.world.hook(move |step| {
+    let fails = broker.world.hook(move |step| {
         if (step.verb, step.moment) != (Verb::Backup, Moment::During) {
             return Action::Proceed;
         }
@@ -104,7 +107,7 @@ fn the_leftovers_of_a_failed_backup_count_against_its_tenant() {
         Action::Fail("rejected")
     });
     let api = broker.client();
-    api.create("shop", "single");
+    let name = api.create("shop", "single");
     request_backup(&api, "shop");
     assert_eq!(api.wait("shop")["state"], "failed");
     let refusal = api.provision("next", "single", json!({})).expect(422);
@@ -115,7 +118,12 @@ fn the_leftovers_of_a_failed_backup_count_against_its_tenant() {
             .contains("backups take 2 MiB"),
         "{refusal}"
     );
-    broker.client().as_tenant("other").create("next", "single");
+    broker.client().as_tenant("other").create("other", "single");
+    drop(fails);
+    fs::remove_file(broker.world.backups().join(name).join("volume-data")).unwrap();
+    request_backup(&api, "shop");
+    api.succeeds("shop");
+    api.create("next", "single");
 }
 
 #[test]
@@ -147,23 +155,81 @@ fn refused_requests_fill_neither_the_audit_log_nor_another_accounts_part_of_it()
 #[test]
 fn an_account_has_thirty_two_requests_in_flight() {
     let broker = pressure::start(json!({}));
-    let name = account(&broker, "a").create("shop", "single");
-    let hook = broker.world.block(Verb::Grant, &name);
-    let status = |account: &harness::broker::Client| {
-        account.exchange("GET", "/v2/catalog", "").unwrap().status
-    };
+    let flooder = account(&broker, "a");
+    for number in 0..5 {
+        flooder.create(&format!("c{number}"), "single");
+    }
+    let hook = broker.world.block(Verb::Grant, "");
+    let status = |account: &Client| account.exchange("GET", "/v2/catalog", "").unwrap().status;
     let users = Vec::from_iter((0..40).map(|_| broker.log_in("a")));
     std::thread::scope(|scope| {
         for (number, user) in users.iter().enumerate() {
-            let path = format!("accounts/a/clusters/shop/credentials/c{number}");
+            let path = format!("accounts/a/clusters/c{}/credentials/k{number}", number % 5);
             scope.spawn(move || user.call("PUT", &path, &json!({})));
         }
-        let flooder = account(&broker, "a");
         until("the account to be refused", || {
-            (status(&flooder) == 429).then_some(())
+            (status(&flooder) == 503).then_some(())
         });
         assert_eq!(status(&account(&broker, QUIET)), 200);
         drop(hook);
     });
-    assert_eq!(status(&account(&broker, "a")), 200);
+    assert_eq!(status(&flooder), 200);
+}
+
+#[test]
+fn only_eight_requests_wait_for_a_cluster_that_hangs() {
+    let broker = Broker::start(json!({}));
+    broker
+        .client()
+        .as_account("acme", PASSWORD)
+        .create("shop", "single");
+    let hook = broker.world.block(Verb::Grant, "");
+    let users = Vec::from_iter((0..20).map(|_| broker.log_in("acme")));
+    std::thread::scope(|scope| {
+        let request = |(number, user): (usize, &Client)| {
+            let path = format!("accounts/acme/clusters/shop/credentials/k{number}");
+            user.call("PUT", &path, &json!({})).status
+        };
+        let requests = Vec::from_iter(
+            users
+                .iter()
+                .enumerate()
+                .map(|it| scope.spawn(move || request(it))),
+        );
+        until("twelve responses", || {
+            (requests.iter().filter(|it| it.is_finished()).count() >= 12).then_some(())
+        });
+        drop(hook);
+        let statuses = Vec::from_iter(requests.into_iter().map(|it| it.join().unwrap()));
+        assert!(
+            statuses.contains(&200) && statuses.contains(&503),
+            "{statuses:?}"
+        );
+    });
+}
+
+#[test]
+fn a_client_that_disconnects_is_in_the_audit_log() {
+    let broker = Broker::start(json!({}));
+    broker.client().create("shop", "single");
+    let hook = broker.world.block(Verb::Grant, "");
+    let body = json!({"service_id": SERVICE, "plan_id": "single"}).to_string();
+    let credentials = STANDARD.encode(format!("platform:{PASSWORD}"));
+    let address = broker.address();
+    let mut connection = TlsClient::new(&broker.ca, &[])
+        .connect(address, &address.ip().to_string())
+        .unwrap();
+    let request = format!(
+        "PUT /v2/service_instances/shop/service_bindings/unseen HTTP/1.1\r\nHost: broker\r\nAuthorization: Basic {credentials}\r\n\
+         X-Broker-API-Version: 2.17\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    connection.send(request).unwrap();
+    hook.wait_for_hit();
+    drop(connection);
+    let is_its_entry =
+        |line: &str| line.contains("PUT /v2/service_instances/shop/service_bindings/unseen");
+    until("its entry", || {
+        broker.log().lines().any(is_its_entry).then_some(())
+    });
 }

@@ -29,11 +29,12 @@ const DESTRUCTIVE: [&str; 10] = [
 
 /// The number of such calls in each file, and why they need no decision of their own.
 #[rustfmt::skip]
-const KNOWN: [(&str, usize, &str); 11] = [
+const KNOWN: [(&str, usize, &str); 12] = [
     ("crates/agent/src/storage/container.rs", 5, "markers, and the command after a decision"),
     ("crates/agent/src/storage/controller/fence.rs", 1, "a marker"),
     ("crates/agent/src/storage/disk.rs", 2, "markers"),
     ("crates/agent/src/storage/receive.rs", 1, "a stream in transit"),
+    ("crates/broker/src/storage/audit_files.rs", 1, "expired files of the audit log, which are no backups"),
     ("crates/broker/src/storage/backups.rs", 2, "for the files in transit of this file and the next"),
     ("crates/broker/src/storage/mirror.rs", 6, "files in transit, and hard links"),
     ("provisioner/src/backup/kept.rs", 2, "a file in transit, and the command after a decision"),

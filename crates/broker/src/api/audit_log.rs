@@ -73,19 +73,29 @@ impl Entry {
         !self.is_routine
     }
 
+    pub(super) fn served(&self, who: &str, status: StatusCode, log: &AuditLog) {
+        if self.is_audited() {
+            self.write(who, status.as_str(), log);
+        }
+    }
+
     /// `account`: the one that is charged for the request.
-    pub(super) fn served(
+    pub(super) fn refused(
         &self,
         who: &str,
         account: Option<&str>,
         status: StatusCode,
         log: &AuditLog,
     ) {
-        let result = status.as_u16().to_string();
-        match (self.is_routine, status.is_client_error()) {
-            (true, _) => {}
-            (false, true) => self.write_failure(who, account, &result, log),
-            (false, false) => self.write(who, &result, log),
+        if self.is_audited() {
+            self.write_failure(who, account, status.as_str(), log);
+        }
+    }
+
+    /// The client has disconnected, or the request has timed out.
+    pub(super) fn interrupted(&self, who: &str, log: &AuditLog) {
+        if self.is_audited() {
+            self.write(who, "interrupted; it may have taken effect", log);
         }
     }
 
@@ -115,12 +125,13 @@ impl Entry {
 
     fn write(&self, who: &str, result: &str, log: &AuditLog) {
         let now = SystemTime::now();
+        let time = rfc3339(now);
         let line = serde_json::json!({
-            "timestamp": rfc3339(now), "who": who, "from": self.from, "action": self.action, "result": result, "target": "audit",
+            "timestamp": time, "who": who, "from": self.from, "action": self.action, "result": result, "target": "audit",
         });
-        // `provisioner platform audit` reads the journal only for the entries that no file has.
-        let filed = log.lines.try_send((now, line.to_string())).is_ok();
-        tracing::info!(target: "audit", who, from = self.from, action = self.action, result, filed, "request");
+        // `provisioner platform audit` merges both copies by `time`, so an entry that misses its file is not lost.
+        let _ = log.lines.try_send((now, line.to_string()));
+        tracing::info!(target: "audit", who, from = self.from, action = self.action, result, time, "request");
     }
 }
 

@@ -30,12 +30,12 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use self::error::Error;
-use super::admission::{InFlight, RETRY_AFTER_SECONDS};
+use super::admission::Accounting;
 use super::audit_log::{Entry, is_credential};
 use super::audited::unavailable;
 use super::login::attempts::Attempts;
-use super::login::{GroupCheck, LoginError, Logins, User};
-use super::{Accounting, MAX_BODY_BYTES, REQUEST_TIMEOUT};
+use super::login::{GroupCheck, LoginError, Logins, User, UserKind};
+use super::{MAX_BODY_BYTES, REQUEST_TIMEOUT};
 use crate::decisions::api_shares::Demand;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
@@ -50,19 +50,6 @@ struct Api {
     /// The only peers whose `X-Forwarded-For` is trusted.
     routers: Vec<IpRange>,
     log_readers: access_log::Readers,
-}
-
-impl Api {
-    /// Admits a request within an account's share.
-    async fn admit(&self, account: &str, entry: &Entry) -> Result<InFlight<'_>, Error> {
-        let demand = Demand {
-            account,
-            is_marketplace: false,
-            is_change: entry.is_audited(),
-        };
-        let admitted = self.accounting.admission.admit(demand).await;
-        admitted.map_err(|excess| Error::too_many(excess.subject(), RETRY_AFTER_SECONDS))
-    }
 }
 
 /// The account that a user's request is charged to: the one in its path if the user belongs to that, or else the user's first.
@@ -249,15 +236,18 @@ async fn authenticated(
     }
     let (entry, who) = (Entry::of(&request), user.who());
     let user = Arc::new(user);
-    let account = charged_account(&user, request.uri().path());
-    let _in_flight = match account {
-        Some(account) => Some(api.admit(account, &entry).await?),
-        None => None,
+    let account = charged_account(&user, request.uri().path()).unwrap_or_default();
+    let demand = Demand {
+        account,
+        user: (user.kind != UserKind::Account).then_some(who.as_str()),
+        is_marketplace: false,
+        is_change: entry.is_audited(),
     };
     request.extensions_mut().insert(Arc::clone(&user));
-    let response = next.run(request).await;
-    entry.served(&who, account, response.status(), &api.accounting.audit_log);
-    Ok(response)
+    Ok(api
+        .accounting
+        .serve(demand, &entry, &who, next.run(request))
+        .await)
 }
 
 /// Keeps an old store from taking orders, and a broker with old secrets from returning a kubeconfig.

@@ -7,13 +7,18 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 const REQUESTS: Rate = Rate {
-    per_second: 100,
+    interval: Duration::from_millis(10),
     burst: 1000,
 };
 /// Every change is an entry in the audit log, so this rate bounds the log's size. It lets 1,000 users keep their tokens fresh.
 const CHANGES: Rate = Rate {
-    per_second: 2,
+    interval: Duration::from_millis(500),
     burst: 2000,
+};
+/// A quarter of that, so that a script in a loop locks out no colleague, and can be revoked.
+const USER_CHANGES: Rate = Rate {
+    interval: Duration::from_secs(2),
+    burst: 500,
 };
 /// Only clients that disconnect while they wait can push their turn further away.
 const MAX_DELAY: Duration = Duration::from_secs(1);
@@ -23,10 +28,14 @@ pub(crate) const CONNECTIONS_PER_SOURCE: usize = 128;
 /// A marketplace makes the requests of many tenants.
 const MARKETPLACE_FACTOR: u32 = 10;
 
-/// The use of the API, by account. Only configured accounts get an entry.
+/// The idle users that are remembered before they are swept.
+const MAX_IDLE_USERS: usize = 4096;
+
+/// The use of the API. Only configured accounts get an entry.
 #[derive(Default)]
 pub(crate) struct ApiShares {
     accounts: HashMap<String, AccountUse>,
+    users: HashMap<String, UserUse>,
     in_flight: usize,
 }
 
@@ -34,6 +43,8 @@ pub(crate) struct ApiShares {
 #[derive(Clone, Copy)]
 pub(crate) struct Demand<'a> {
     pub(crate) account: &'a str,
+    /// The person or API token, which gets only a part of the account's share. `None` for the account's password.
+    pub(crate) user: Option<&'a str>,
     /// Whether it goes to the Open Service Broker API, from an account that is not bound to one tenant.
     pub(crate) is_marketplace: bool,
     /// Whether it goes into the audit log.
@@ -50,7 +61,8 @@ pub(crate) enum Excess {
 
 #[derive(Clone, Copy)]
 struct Rate {
-    per_second: u32,
+    /// The time in which one token is added.
+    interval: Duration,
     burst: u32,
 }
 
@@ -64,51 +76,85 @@ struct AccountUse {
     in_flight: usize,
 }
 
+struct UserUse {
+    changes: Bucket,
+    in_flight: usize,
+}
+
 impl ApiShares {
     /// Counts a request as in flight until the caller calls [`finish`](Self::finish), and returns how long it has to wait.
     pub(crate) fn admit(&mut self, demand: Demand<'_>, now: Instant) -> Result<Duration, Excess> {
         let free = CONNECTIONS_PER_SOURCE.saturating_sub(self.in_flight);
-        let own = self.of(demand, now);
-        if own.in_flight >= free.clamp(1, MAX_IN_FLIGHT * demand.factor() as usize) {
+        let (account, user) = self.of(demand, now);
+        if account.in_flight >= free.clamp(1, MAX_IN_FLIGHT * demand.factor() as usize)
+            || user
+                .as_ref()
+                .is_some_and(|user| user.in_flight >= MAX_IN_FLIGHT / 2)
+        {
             return Err(Excess::InFlight);
         }
-        let (requests, delay) = own.requests.taken(REQUESTS, demand.factor(), now);
+        let (requests, delay) = account.requests.taken(REQUESTS, demand.factor(), now);
         if delay > MAX_DELAY {
             return Err(Excess::Requests);
         }
-        own.requests = requests;
-        own.in_flight += 1;
+        account.requests = requests;
+        account.in_flight += 1;
+        if let Some(user) = user {
+            user.in_flight += 1;
+        }
         self.in_flight += 1;
         Ok(delay)
     }
 
     /// Charges an admitted request that goes into the audit log.
     pub(crate) fn admit_change(&mut self, demand: Demand<'_>, now: Instant) -> Result<(), Excess> {
-        let own = self.of(demand, now);
-        let (changes, delay) = own.changes.taken(CHANGES, demand.factor(), now);
-        if !delay.is_zero() {
-            return Err(Excess::Changes);
+        let (account, user) = self.of(demand, now);
+        let changes = account.changes.taken_now(CHANGES, demand.factor(), now)?;
+        if let Some(user) = user {
+            user.changes = user.changes.taken_now(USER_CHANGES, 1, now)?;
         }
-        own.changes = changes;
+        account.changes = changes;
         Ok(())
     }
 
-    fn of(&mut self, demand: Demand<'_>, now: Instant) -> &mut AccountUse {
-        let unused = AccountUse {
-            requests: Bucket(now),
-            changes: Bucket(now),
-            in_flight: 0,
-        };
-        self.accounts
-            .entry(demand.account.to_owned())
-            .or_insert(unused)
+    /// Returns the account's charge for a change that was refused. Its user's stays.
+    pub(crate) fn refund_change(&mut self, demand: Demand<'_>, now: Instant) {
+        let Bucket(full_at) = &mut self.of(demand, now).0.changes;
+        *full_at = full_at
+            .checked_sub(CHANGES.interval / demand.factor())
+            .unwrap_or(now);
     }
 
-    pub(crate) fn finish(&mut self, account: &str) {
-        if let Some(own) = self.accounts.get_mut(account) {
-            own.in_flight -= 1;
-            self.in_flight -= 1;
+    pub(crate) fn finish(&mut self, demand: Demand<'_>, now: Instant) {
+        let (account, user) = self.of(demand, now);
+        account.in_flight -= 1;
+        if let Some(user) = user {
+            user.in_flight -= 1;
         }
+        self.in_flight -= 1;
+        if self.users.len() > MAX_IDLE_USERS {
+            self.users
+                .retain(|_, user| user.in_flight > 0 || user.changes.0 > now);
+        }
+    }
+
+    fn of(&mut self, demand: Demand<'_>, now: Instant) -> (&mut AccountUse, Option<&mut UserUse>) {
+        let full = Bucket(now);
+        let account = self.accounts.entry(demand.account.to_owned());
+        let user = demand.user.map(|name| self.users.entry(name.to_owned()));
+        (
+            account.or_insert(AccountUse {
+                requests: full,
+                changes: full,
+                in_flight: 0,
+            }),
+            user.map(|user| {
+                user.or_insert(UserUse {
+                    changes: full,
+                    in_flight: 0,
+                })
+            }),
+        )
     }
 }
 
@@ -123,9 +169,15 @@ impl Demand<'_> {
 }
 
 impl Bucket {
+    /// The bucket of changes with one token less, if it has one.
+    fn taken_now(self, rate: Rate, factor: u32, now: Instant) -> Result<Self, Excess> {
+        let (bucket, delay) = self.taken(rate, factor, now);
+        delay.is_zero().then_some(bucket).ok_or(Excess::Changes)
+    }
+
     /// The bucket with one token less, and the time until that token exists.
     fn taken(self, rate: Rate, factor: u32, now: Instant) -> (Self, Duration) {
-        let interval = Duration::from_secs(1) / rate.per_second;
+        let interval = rate.interval;
         let full_at = self.0.max(now) + interval / factor;
         (
             Self(full_at),
@@ -139,8 +191,8 @@ impl Excess {
     pub(crate) fn subject(self) -> &'static str {
         match self {
             Self::Requests => "requests of this account",
-            Self::Changes => "changes, logins and tokens of this account",
-            Self::InFlight => "requests of this account at once",
+            Self::Changes => "changes, logins and tokens of this user or account",
+            Self::InFlight => "requests of this user or account at once",
         }
     }
 }
@@ -152,6 +204,7 @@ mod tests {
     fn demand(account: &str) -> Demand<'_> {
         Demand {
             account,
+            user: None,
             is_marketplace: false,
             is_change: true,
         }
@@ -166,7 +219,7 @@ mod tests {
         for _ in 0..11_000 {
             now += shares.admit(demand("a"), now).unwrap();
             changes += usize::from(shares.admit_change(demand("a"), now).is_ok());
-            shares.finish("a");
+            shares.finish(demand("a"), now);
         }
         assert_eq!((now - start, changes), (Duration::from_secs(100), 2200));
         assert_eq!(shares.admit(demand("b"), now), Ok(Duration::ZERO));
@@ -180,10 +233,47 @@ mod tests {
         let admitted = (0..5000).filter(|_| {
             shares
                 .admit(demand("a"), now)
-                .map(|_| shares.finish("a"))
+                .map(|_| shares.finish(demand("a"), now))
                 .is_ok()
         });
         assert_eq!(admitted.count(), 1100);
+    }
+
+    #[test]
+    fn a_user_in_a_loop_locks_out_no_other_user_of_the_account() {
+        let mut shares = ApiShares::default();
+        let start = Instant::now();
+        let of = |user| Demand {
+            user: Some(user),
+            ..demand("a")
+        };
+        for now in (0..100_000).map(|number| start + Duration::from_millis(number * 100)) {
+            let _ = shares.admit_change(of("loop"), now);
+        }
+        let end = start + Duration::from_secs(10_000);
+        assert_eq!(
+            (0..)
+                .take_while(|_| shares.admit(of("loop"), end).is_ok())
+                .count(),
+            16
+        );
+        shares.admit(of("admin"), end).unwrap();
+        assert_eq!(
+            (0..)
+                .take_while(|_| shares.admit_change(of("admin"), end).is_ok())
+                .count(),
+            500
+        );
+    }
+
+    #[test]
+    fn a_refused_change_costs_its_account_nothing() {
+        let mut shares = ApiShares::default();
+        let now = Instant::now();
+        for _ in 0..5000 {
+            shares.admit_change(demand("a"), now).unwrap();
+            shares.refund_change(demand("a"), now);
+        }
     }
 
     #[test]

@@ -96,8 +96,13 @@ impl<'a> LaneLoad<'a> {
     }
 
     fn has_room(&self) -> bool {
-        self.running < self.capacity()
-            && (self.lane != Lane::Backups || self.recent < self.config.backups)
+        match self.lane {
+            // An order is slow by its nature, and its tenant has asked for several at once.
+            Lane::Orders => self.running < self.capacity(),
+            // A cluster that hangs must not keep its tenant's other clusters from their checks and repairs.
+            Lane::Bindings | Lane::Maintenance | Lane::Checks => self.recent < self.capacity(),
+            Lane::Backups => self.running < self.capacity() && self.recent < self.config.backups,
+        }
     }
 
     /// How many tenants may have recent tasks before the next tenant's chore has to wait.
@@ -170,6 +175,17 @@ mod tests {
         assert!(!may_start(0, Task::Order, &[(0, 99); 4]));
         let full = Vec::from_iter((0..8).map(|tenant| (tenant, 99)));
         assert!(!may_start(0, Task::Order, &full));
+    }
+
+    #[test]
+    fn stuck_neighbours_do_not_stop_the_checks_of_a_tenant_that_has_a_stuck_cluster_too() {
+        let stuck = [&[(0, 99)][..], &[(1, 99); 4], &[(2, 99); 4]].concat();
+        for task in [CHECK, Task::Binding, Task::Chore(Chore::Repair)] {
+            assert!(
+                may_start(0, task, &stuck) && !may_start(1, task, &stuck),
+                "{task:?}"
+            );
+        }
     }
 
     #[test]

@@ -104,12 +104,6 @@ pub(crate) fn rules<'a>(
     rules
 }
 
-/// Records the measured size of a cluster's backup directory. The volumes' data may also be in a bucket, so the count never shrinks.
-pub(crate) fn record_directory(cluster: &mut Cluster, bytes: u64) {
-    let of_volumes = bytes.saturating_sub(cluster.backup_file_bytes());
-    cluster.volumes.stored_bytes = cluster.volumes.stored_bytes.max(of_volumes);
-}
-
 /// Records a backup that began at `at`.
 pub(crate) fn record(
     cluster: &mut Cluster,

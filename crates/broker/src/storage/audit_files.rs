@@ -1,6 +1,8 @@
 //! The audit log's own files, one for each day that has entries. No other log and no amount of entries shortens their retention.
 
+use std::fs::File;
 use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -34,7 +36,11 @@ impl AuditFiles {
     pub(crate) fn append(&mut self, time: SystemTime, line: &str) -> io::Result<()> {
         let name = format!("{}{EXTENSION}", date(time));
         backups::create_directory(&self.directory)?;
-        LogFile::open(&self.directory.join(&name))?.write_all(format!("{line}\n").as_bytes())?;
+        let path = self.directory.join(&name);
+        let mut file = LogFile::open(&path)?;
+        // A full disk or a crash may have left half a line.
+        let separator = if ends_within_a_line(&path)? { "\n" } else { "" };
+        file.write_all(format!("{separator}{line}\n").as_bytes())?;
         if name != self.current {
             self.current = name;
             if let Err(error) = self.delete_expired() {
@@ -56,11 +62,31 @@ impl AuditFiles {
     }
 }
 
+fn ends_within_a_line(path: &Path) -> io::Result<bool> {
+    let file = File::open(path)?;
+    let mut last = [b'\n'];
+    if let Some(offset) = file.metadata()?.len().checked_sub(1) {
+        file.read_exact_at(&mut last, offset)?;
+    }
+    Ok(last != [b'\n'])
+}
+
 #[cfg(test)]
 mod tests {
     use daemon::timestamp::from_unix_seconds;
 
     use super::*;
+
+    #[test]
+    fn half_a_line_does_not_damage_the_next() {
+        let state = tempfile::tempdir().unwrap();
+        let path = state.path().join(DIRECTORY).join("1970-01-01.jsonl");
+        let mut files = AuditFiles::new(state.path());
+        files.append(SystemTime::UNIX_EPOCH, "{}").unwrap();
+        std::fs::write(&path, "{").unwrap();
+        files.append(SystemTime::UNIX_EPOCH, "{}").unwrap();
+        assert_eq!(std::fs::read_to_string(path).unwrap(), "{\n{}\n");
+    }
 
     #[test]
     fn ninety_days_stay_whatever_the_clock_does() {

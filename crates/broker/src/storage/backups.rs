@@ -69,14 +69,17 @@ pub(crate) fn add<T, E>(
     Ok(result)
 }
 
-/// The size of all files in a directory and below it; zero if it does not exist.
-pub(crate) fn bytes_in(directory: &Path) -> io::Result<u64> {
+/// The size of all that a cluster's directory holds besides its backup files; zero if it does not exist.
+pub(crate) fn volume_bytes(directory: &Path) -> io::Result<u64> {
     let mut total = 0;
-    for name in names(directory)? {
+    for name in names(directory)?
+        .iter()
+        .filter(|name| !name.ends_with(".backup"))
+    {
         let path = directory.join(name);
         let metadata = fs::symlink_metadata(&path)?;
         total += if metadata.is_dir() {
-            bytes_in(&path)?
+            volume_bytes(&path)?
         } else {
             metadata.len()
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::session::Session;
 use crate::decisions::gate::{self, Asset, Refusal};
+use crate::decisions::schedule::Task;
 use crate::decisions::{limits, slots};
 use crate::hosts::provider::{Acquire, Condition, Listed, Release};
 use crate::model::clock;
@@ -41,6 +42,14 @@ pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
                 *role,
                 &session.at(),
             )),
+        });
+        let host = host.map_err(|failure| match failure.kind {
+            // The tenant has asked for nothing, and only the operator can help.
+            FailureKind::Rejected if session.job.task != Task::Order => Failure::new(
+                FailureKind::NoCapacity,
+                "the tenant's quarantined hosts fill its quota: reinstall those that `provisioner pool status` lists",
+            ),
+            _ => failure,
         })?;
         let now = session.at().now;
         let recorded = session.update(|cluster| {

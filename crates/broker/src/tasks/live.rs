@@ -185,11 +185,8 @@ impl Backend for Claim<'_> {
                 .driver
                 .backup(&self.target(desired), Some(partial), rules, context)
         };
-        let added =
-            backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it));
-        let added = added
-            .flatten()
-            .inspect_err(|_| self.charge_leftovers(desired))?;
+        let added = self.charging(desired, || backups::add(&directory, file, write));
+        let added = added.map_err(|it| file_failure(&directory, &it))??;
         self.share(desired).map(|()| added)
     }
 
@@ -200,8 +197,9 @@ impl Backend for Claim<'_> {
         context: &dyn Context,
     ) -> Result<BackupReport, Failure> {
         let driver = &self.broker.driver;
-        let report = driver.backup(&self.target(desired), None, rules, context);
-        let report = report.inspect_err(|_| self.charge_leftovers(desired))?;
+        let report = self.charging(desired, || {
+            driver.backup(&self.target(desired), None, rules, context)
+        })?;
         self.share(desired).map(|()| report)
     }
 
@@ -211,12 +209,11 @@ impl Backend for Claim<'_> {
         change: &VolumeChange<'_>,
         context: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
-        let result = self
-            .broker
-            .driver
-            .change_volumes(&self.target(desired), change, context);
+        let driver = &self.broker.driver;
+        let result = self.charging(desired, || {
+            driver.change_volumes(&self.target(desired), change, context)
+        });
         // A restore that fails may have added an undo point too.
-        self.charge_leftovers(desired);
         self.share(desired).and(result)
     }
 
@@ -273,15 +270,22 @@ impl Backend for Claim<'_> {
 }
 
 impl Claim<'_> {
-    /// Charges the tenant for all that its cluster's directory holds, after an attempt that reports no size.
-    fn charge_leftovers(&self, desired: &Desired<'_>) {
-        let name = &desired.cluster.name;
-        let measured = backups::bytes_in(&self.broker.config.backups.directory.join(name));
+    /// Runs an attempt that writes to the cluster's directory, and charges the tenant for what that holds, whatever the result. The
+    /// measurement before it finds what an attempt has left whose broker was killed.
+    fn charging<T>(&self, desired: &Desired<'_>, attempt: impl FnOnce() -> T) -> T {
+        self.measure_backups(&desired.cluster.name);
+        let result = attempt();
+        self.measure_backups(&desired.cluster.name);
+        result
+    }
+
+    fn measure_backups(&self, name: &str) {
+        let measured = backups::volume_bytes(&self.broker.config.backups.directory.join(name));
         let recorded = measured
             .map_err(|error| error.to_string())
             .and_then(|bytes| {
                 let updated = self.update(&|cluster| {
-                    volumes::record_directory(cluster, bytes);
+                    cluster.volumes.measured_bytes = bytes;
                     Ok(())
                 });
                 updated.map_err(|failure| failure.message)

@@ -17,6 +17,7 @@ use crate::storage::database::{Transaction, keys};
 const MAX_BINDINGS: usize = 100;
 /// Further ones that have expired, and are being revoked to make room.
 const MAX_EVICTED: usize = 10;
+const CROWDED_WAIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 
 pub(crate) const UNKNOWN: &str = "there is no service binding with this ID";
@@ -174,12 +175,20 @@ pub(crate) async fn unbind(broker: &Broker, address: &Address<'_>) -> Result<Bin
     }
 }
 
-/// Waits until the binding's operation is over, an attempt at it has failed, or the timeout. `None`: the binding is deleted.
+/// Waits until the binding's operation is over, an attempt at it has failed, or the timeout. A request beyond the cluster's limit
+/// waits only briefly. `None`: the binding is deleted.
 pub(crate) async fn wait(
     broker: &Broker,
     binding: &Binding,
     timeout: Duration,
 ) -> Result<Option<Binding>, Rejection> {
+    // If the cluster hangs, the waiting requests must not use up their account's share of the API.
+    let place = broker.binding_waiters(&binding.cluster).try_acquire_owned();
+    let timeout = if place.is_ok() {
+        timeout
+    } else {
+        timeout.min(CROWDED_WAIT)
+    };
     let (key, deadline) = (
         keys::binding(&binding.cluster, &binding.id),
         Instant::now() + timeout,

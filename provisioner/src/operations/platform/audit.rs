@@ -1,7 +1,7 @@
 //! The audit log: lines of JSON on the brokers' hosts.
 //!
 //! The broker and the operators' commands each have files of their own, and also write to the journal. The journal alone has the
-//! entries of older versions.
+//! entries of older versions, and those that a full disk has kept from a file.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -46,6 +46,18 @@ struct Line {
     #[serde(flatten)]
     entry: AuditEntry,
     target: String,
+    /// The timestamp of the same entry in the broker's file. The journal's line has its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    time: Option<String>,
+}
+
+impl Line {
+    fn into_entry(self) -> AuditEntry {
+        AuditEntry {
+            timestamp: self.time.unwrap_or(self.entry.timestamp),
+            ..self.entry
+        }
+    }
 }
 
 /// The line of a command that starts now. `ssh_connection` is that variable's value.
@@ -62,7 +74,12 @@ pub(crate) fn line(who: &str, ssh_connection: &str, action: &str) -> String {
         result: None,
     };
     let target = TARGET.to_owned();
-    serde_json::to_string(&Line { entry, target }).expect("it is only text")
+    serde_json::to_string(&Line {
+        entry,
+        target,
+        time: None,
+    })
+    .expect("it is only text")
 }
 
 /// The operator, without the process ID.
@@ -143,7 +160,7 @@ fn entries_of(site: &Site<'_>, host: &str, since: &str) -> Result<Vec<AuditEntry
         Vec::from_iter(files.map(|file| (r#"[ ! -f "$0" ] || cat "$0""#.to_owned(), file)));
     // Any user can claim an identifier, but neither root's ID nor a unit.
     let journal = format!(
-        r#"journalctl -q -a -o cat --since "$0" _SYSTEMD_UNIT={BROKER_UNIT} + SYSLOG_IDENTIFIER={IDENTIFIER} _UID=0 | grep -vF '"filed":true'"#
+        r#"journalctl -q -a -o cat --since "$0" _SYSTEMD_UNIT={BROKER_UNIT} + SYSLOG_IDENTIFIER={IDENTIFIER} _UID=0"#
     );
     sources.push((journal, format!("@{start}")));
     let mut entries = Vec::new();
@@ -158,7 +175,7 @@ fn entries_of(site: &Site<'_>, host: &str, since: &str) -> Result<Vec<AuditEntry
             entries.extend(
                 lines
                     .filter(|line| line.target == TARGET)
-                    .map(|line| line.entry),
+                    .map(Line::into_entry),
             );
             if text.lines().count() < PAGE_LINES {
                 break;

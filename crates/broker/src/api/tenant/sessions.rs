@@ -8,6 +8,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::header::{HOST, USER_AGENT};
 use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Json};
 use listener::Source;
 use oauth2::RedirectUrl;
@@ -23,6 +24,7 @@ use crate::api::audit_log::{Entry, Peer, forwarded_for};
 use crate::api::console::CALLBACK;
 use crate::api::login::oidc::Provider;
 use crate::api::login::{LoginError, Origin, User};
+use crate::decisions::api_shares::Demand;
 use crate::model::bounds::cut;
 use crate::model::clock;
 use crate::model::rejection::Rejection;
@@ -48,16 +50,28 @@ pub(super) async fn log_in_with_password(
     Extension(Peer(peer)): Extension<Peer>,
     headers: HeaderMap,
     Body(login): Body<PasswordLogin>,
-) -> Result<Json<NewSession>, Error> {
+) -> Result<Response, Error> {
     let origin = origin(&api, peer, &headers);
     let source = Source::of(SocketAddr::new(origin.address, 0));
     verify(&api, &login, source, &entry)?;
-    let _in_flight = api.admit(&login.account, &entry).await?;
-    let started = api
-        .logins
-        .start_for_account(&api.broker, &login.account, origin)
-        .await?;
-    Ok(new_session(started, &entry, &api))
+    let demand = Demand {
+        account: &login.account,
+        user: None,
+        is_marketplace: false,
+        is_change: true,
+    };
+    let start = async {
+        let started = api
+            .logins
+            .start_for_account(&api.broker, &login.account, origin)
+            .await;
+        started
+            .map(new_session)
+            .map_err(Error::from)
+            .into_response()
+    };
+    let who = format!("account {}", login.account);
+    Ok(api.accounting.serve(demand, &entry, &who, start).await)
 }
 
 fn origin(api: &Api, peer: SocketAddr, headers: &HeaderMap) -> Origin {
@@ -143,7 +157,7 @@ pub(super) async fn log_in_with_code(
     match &started {
         Err(LoginError::Provider(_)) => entry.rejected(None, &api.accounting.audit_log),
         Err(LoginError::NoAccount { name, .. }) => {
-            entry.served(
+            entry.refused(
                 &format!("user {name}"),
                 None,
                 StatusCode::FORBIDDEN,
@@ -152,7 +166,9 @@ pub(super) async fn log_in_with_code(
         }
         Ok(_) | Err(LoginError::NoSession | LoginError::NoApiToken | LoginError::Store(_)) => {}
     }
-    Ok(new_session(started?, &entry, &api))
+    let started = started?;
+    entry.served(&started.1.who(), StatusCode::OK, &api.accounting.audit_log);
+    Ok(new_session(started))
 }
 
 /// Reads the session
@@ -201,8 +217,7 @@ pub(super) async fn end_session(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn new_session((token, user): (String, User), entry: &Entry, api: &Api) -> Json<NewSession> {
-    entry.served(&user.who(), None, StatusCode::OK, &api.accounting.audit_log);
+fn new_session((token, user): (String, User)) -> Json<NewSession> {
     Json(NewSession {
         token,
         session: user.session(),

@@ -371,7 +371,7 @@ impl Cluster {
 
     /// The size of its backups, with the data of their volumes.
     pub(crate) fn backup_bytes(&self) -> u64 {
-        self.backup_file_bytes() + self.volumes.stored_bytes
+        self.backup_file_bytes() + self.volumes.stored_bytes.max(self.volumes.measured_bytes)
     }
 
     /// The same without the data of volumes.

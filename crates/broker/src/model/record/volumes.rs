@@ -15,7 +15,9 @@ pub struct Volumes {
     pub last_run: Millis,
     /// The size of their backups.
     pub stored_bytes: u64,
-    /// The part of it that the newest backup needs.
+    /// What the cluster's directory held besides its backup files, around the last attempt. It includes what failed attempts have left.
+    pub measured_bytes: u64,
+    /// The part of `stored_bytes` that the newest backup needs.
     pub needed_bytes: u64,
     /// The 20 whose backups need attention first, in that order.
     pub backups: Vec<VolumeBackup>,

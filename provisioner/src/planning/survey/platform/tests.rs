@@ -389,6 +389,12 @@ fn with_internal_hosts_no_edge_host_has_a_key_to_the_clusters() {
             .filter(|it| it.contains("ssh") || Path::new(it).extension() == Some("key".as_ref())),
     );
     assert_eq!(keys, ["/etc/gatehouse/secrets/acme.key"]);
+    let peers = &world.facts["i1"].commands[crate::model::render::nodeguard::PEERS].stdout;
+    let (nodes, routers) = peers.split_once("routers:").unwrap();
+    assert!(
+        !nodes.contains("10.0.0.11") && routers.contains("10.0.0.11"),
+        "{peers}"
+    );
 }
 
 #[test]
