@@ -236,3 +236,38 @@ fn flushed_rules_are_restored_and_outlive_their_process() {
     open(&network, Ownership::Never).remove().unwrap();
     assert_eq!(network.nft("list ruleset").unwrap(), "");
 }
+
+#[test]
+fn the_flows_of_a_removed_pod_are_forgotten_also_behind_nat() {
+    let network = PodNetwork::new().unwrap();
+    let nat = "table ip proxy { chain in { type nat hook prerouting priority -100; udp dport 53 dnat to 10.244.0.2:80; }; }";
+    network.nft(nat).unwrap();
+    let insert = |source: &str, destination: &str, real_destination: &str| {
+        let entry = format!(
+            "-I -p udp -t 600 -s {source} -d {destination} --sport 9 --dport 53 -r {real_destination} -q {source} --reply-port-src 53 --reply-port-dst 9"
+        );
+        Tool::new("conntrack")
+            .args(entry.split(' '))
+            .namespace(Some(&network.node))
+            .succeed()
+            .unwrap();
+    };
+    insert("10.244.1.2", "10.244.0.2", "10.244.0.2");
+    insert("10.244.1.3", "10.96.0.10", "10.244.0.2");
+    insert("10.244.0.2", "10.244.1.4", "10.244.1.4");
+    insert("10.244.1.5", "10.244.0.3", "10.244.0.3");
+    let removed = [Ipv4Addr::new(10, 244, 0, 2)].into();
+    network
+        .node
+        .run(|| nodeguard::nft::conntrack::forget(&removed))
+        .unwrap();
+    let left = Tool::new("conntrack")
+        .args(["-L"])
+        .namespace(Some(&network.node))
+        .succeed()
+        .unwrap();
+    assert!(
+        left.lines().count() == 1 && left.contains("10.244.0.3"),
+        "{left}"
+    );
+}

@@ -144,6 +144,28 @@ fn an_untracked_download_finds_the_path_mtu() {
 }
 
 #[test]
+fn an_untracked_connection_learns_that_its_ttl_has_expired() {
+    let site = edge();
+    let _beyond = behind(&site.neighbour, "far", "172.20.0");
+    ip(
+        &site.node.namespace,
+        "route add 172.20.0.0/24 via 10.77.0.5",
+    );
+    let connected = site.node.namespace.run(|| {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
+        socket.set_ttl_v4(1)?;
+        socket.connect_timeout(
+            &SocketAddr::from(([172, 20, 0, 2], 443)).into(),
+            wait::PATIENCE,
+        )
+    });
+    assert_eq!(
+        connected.unwrap_err().kind(),
+        std::io::ErrorKind::HostUnreachable
+    );
+}
+
+#[test]
 fn connections_survive_a_change_between_master_and_edge() {
     let mut site = Site::new("master");
     site.apply(PUBLIC, "");

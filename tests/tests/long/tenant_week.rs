@@ -47,6 +47,7 @@ fn a_pipeline_runs_a_cluster_and_finds_the_causes_of_its_mistakes() {
     checks.run(|| workloads_and_volumes(&pipeline, &app));
     checks.run(|| access_log(&platform, &pipeline, &app));
     checks.run(|| rotation(&platform, &pipeline));
+    checks.run(|| the_broker_yields_to_the_router(&platform));
     checks.run(|| audit_log_outlasts_the_journal(&platform));
     platform.run_on_cluster(&id, &["verify"]).unwrap();
     assert_eq!(
@@ -56,6 +57,19 @@ fn a_pipeline_runs_a_cluster_and_finds_the_causes_of_its_mistakes() {
     let delete = pipeline.shell("gatehouse delete shop --yes");
     platform.while_reimaging(|| delete.succeed()).unwrap();
     assert_eq!(platform.registered(&id).unwrap(), [""; 0]);
+}
+
+fn the_broker_yields_to_the_router(platform: &Platform) {
+    let property = |name: &str| {
+        let value = platform.on_edge(&format!(
+            "systemctl show --value --property={name} gatehouse-broker"
+        ));
+        value.unwrap().trim().to_owned()
+    };
+    assert_eq!([property("CPUWeight"), property("IOWeight")], ["20", "20"]);
+    assert_ne!(property("MemoryMax"), "infinity");
+    let score = platform.on_edge(&format!("cat /proc/{}/oom_score_adj", property("MainPID")));
+    assert_eq!(score.unwrap().trim(), "500");
 }
 
 fn audit_log_outlasts_the_journal(platform: &Platform) {

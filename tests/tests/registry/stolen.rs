@@ -139,6 +139,7 @@ impl Aim {
                 announce(&[(NAME_OF_B, b), (NAMES_OF_A[2], b)]),
             ],
             ("put", "/v1/limits/{tenant}") => vec![Some(json!({"per_tenant": {"requests": 1}}))],
+            ("put", "/v1/owners/{tenant}") => vec![Some(json!({"owner": "globex"}))],
             ("put", _) => vec![Some(json!({"addresses": [b.ip()], "shared": true}))],
             ("post", "/v1/probes") => {
                 let tls =
@@ -178,6 +179,7 @@ impl Attempt {
                     "/v1/instances",
                     "/v1/zones",
                     "/v1/limits",
+                    "/v1/owners",
                     "/v1/client-ca/globex",
                     "/v1/ports/globex",
                     HOST_OF_B,

@@ -23,6 +23,9 @@ ssh edge-1 "find /etc /var/lib/gatehouse -type f -exec grep -lE 'PRIVATE KEY|AGE
 expect 1 '' sh -c 'grep -vE "^/etc/ssh/|^/etc/gatehouse/pki/(registry|store).key|^/var/lib/gatehouse/router/" keys || { echo none; false; }'
 expect 28 '' curl --max-time 2 "https://$(address i1):443"
 expect 28 '' curl --max-time 2 "https://$(address i1):8446"
+# An edge host reaches etcd and the broker, and neither etcd's peers nor the replication.
+for port in 2379 8445; do expect 60 '' ssh edge-1 curl --max-time 20 "https://$(address i1):$port"; done
+for port in 2380 8446; do expect 28 '' ssh edge-1 curl --max-time 2 "https://$(address i1):$port"; done
 
 # A directory that is not mounted is no copy elsewhere.
 eventually sh -c 'provisioner platform status | grep "own disk"'
