@@ -42,7 +42,7 @@ fn a_tenant_adds_a_domain_and_a_login_without_the_operator() {
 /// Creates the TXT record that a notice asks for.
 pub(crate) fn create_record(platform: &Platform, notice: &str) {
     let value = notice
-        .split(' ')
+        .split_whitespace()
         .find(|it| it.starts_with("gatehouse-cluster="))
         .unwrap();
     let name = format!("_gatehouse.{DOMAIN}.");

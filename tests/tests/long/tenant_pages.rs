@@ -44,6 +44,7 @@ fn every_command_works_as_written() {
     session.order();
     session.publish();
     let mut checks = Checks::default();
+    checks.run(|| session.read_logs());
     checks.run(|| session.protect());
     checks.run(|| session.hear_of_a_rejected_ingress());
     checks.run(|| session.restore_and_delete());
@@ -145,11 +146,15 @@ impl Session {
                 .load(&image, "containerd", &workers)
                 .unwrap();
         }
-        self.placeholders.push(("NAME", name));
+        self.placeholders.push(("-ID.", format!("-{name}.")));
+        let login = format!(
+            "awk '{{print $NF}}' .netrc | gatehouse login {BROKER} --ca {ROOT} --account acme --password-stdin"
+        );
+        self.shell(&login).unwrap();
     }
 
     fn publish(&mut self) {
-        let message = self.run(r#"{"domains": "#);
+        let message = self.run_client("gatehouse domain add");
         create_record(&self.platform, &message);
         self.run("openssl rand");
         let deploy = self.snippet("kubectl create deployment shop");
@@ -168,6 +173,12 @@ impl Session {
         })
         .unwrap();
         assert!(self.shell(visit).unwrap().starts_with("shop-"));
+    }
+
+    fn read_logs(&mut self) {
+        assert!(self.run_client("gatehouse logs shop").contains(DOMAIN));
+        assert!(!self.run("kubectl logs --namespace").is_empty());
+        self.run_client("--set apps_allow=203");
     }
 
     fn protect(&mut self) {
@@ -286,6 +297,12 @@ impl Session {
         self.platform.while_reimaging(|| command.succeed()).unwrap()
     }
 
+    /// The cluster was ordered with the instance ID `shop-1`, which is its name for the client.
+    fn run_client(&mut self, text: &str) -> String {
+        let snippet = self.snippet(text).replace(" shop", " shop-1");
+        self.shell(&snippet).unwrap()
+    }
+
     fn shell(&self, script: &str) -> Result<String> {
         self.command(script).succeed()
     }
@@ -298,13 +315,21 @@ impl Session {
             .find(|it| it.starts_with("osb() {"))
             .unwrap();
         let osb = self.fill(&osb[..osb.find("\n}").unwrap() + 2]);
+        let client = harness::program::binary("gatehouse").unwrap();
         let doubles = include_str!("tenant_pages.sh");
         let script = format!("mount --bind tenant.hosts /etc/hosts\n{osb}\n{doubles}\n{script}");
         Tool::new("unshare")
             .args(["--mount", "--propagation=private", "bash", "-ec", &script])
             .environment("HOME", &site.home.to_string_lossy())
             .environment("KUBECONFIG", "shop.kubeconfig")
-            .environment("PATH", &format!("{}:/usr/bin", site.bundle.display()))
+            .environment(
+                "PATH",
+                &format!(
+                    "{}:{}:/usr/bin",
+                    site.bundle.display(),
+                    client.parent().unwrap().display()
+                ),
+            )
             .namespace(Some(&site.stranger.namespace))
             .folder(&site.home)
             .patience(Duration::from_secs(600))

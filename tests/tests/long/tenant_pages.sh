@@ -15,7 +15,6 @@ cf() {
             ;;
         create-service-key) change PUT "service_instances/$2-1/service_bindings/$3-1" "{$service}" ;;
         service-key) osb GET "service_instances/$2-1/service_bindings/$3-1" ;;
-        service) osb GET "service_instances/$2-1/last_operation" ;;
         *) echo "cf $1 has no double" >&2 && return 1 ;;
     esac
 }
