@@ -204,8 +204,12 @@ fn every_security_guarantee_names_a_test_that_exists() {
         claims.len() == 1 && claims[0].starts_with("| party | cannot | test |"),
         "{claims:#?}"
     );
-    for row in claims[0].lines().skip(2) {
-        for test in row.split('|').nth(3).unwrap().split(',') {
+    let shares = page
+        .split("\n\n")
+        .find(|it| it.starts_with("| resource |"))
+        .unwrap();
+    for row in claims[0].lines().skip(2).chain(shares.lines().skip(2)) {
+        for test in row.rsplit('|').nth(1).unwrap().split(',') {
             let definition = format!("fn {}(", test.trim_matches([' ', '`']));
             let search = [
                 "-rqF",
