@@ -1,0 +1,130 @@
+"""`check`: finds what would make an order fail, and changes nothing."""
+
+from dataclasses import dataclass, field
+from typing import Callable
+
+from cloud import NEUTRON, NOVA, Cloud, Json
+from failures import Failure, Rejected
+from flavors import MIN_DISK_GB, Flavors
+from lookups import available_zones, find_image, find_network, usable_zones
+from protocol import SIZES
+from security_groups import admits_everything, find_named_groups, find_own_groups
+from settings import Settings
+from tags import tag
+
+# QUIC and IPv6 count on packets of 1280 bytes. Pods have what VXLAN, and WireGuard if it is on, leave of the network's MTU.
+MIN_MTU = 1280 + 50
+MIN_ENCRYPTED_MTU = MIN_MTU + 60
+
+# Nova's names for a limit and its use, what they count, and what the smallest host needs.
+COMPUTE_QUOTAS = [
+    ("maxTotalInstances", "totalInstancesUsed", "servers", 1),
+    ("maxTotalCores", "totalCoresUsed", "CPUs", SIZES["small"][0]),
+    ("maxTotalRAMSize", "totalRAMUsed", "MiB of memory", SIZES["small"][1]),
+]
+
+
+def check(settings: Settings) -> Json:
+    try:
+        inspection = Inspection(Cloud(settings), settings)
+    except Failure as failure:
+        return {"problems": [str(failure)], "warnings": []}
+    inspection.run()
+    return {"problems": inspection.problems, "warnings": inspection.warnings}
+
+
+@dataclass
+class Inspection:
+    cloud: Cloud
+    settings: Settings
+    problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    image: Json = field(default_factory=lambda: {"min_disk": 0, "min_ram": 0})
+
+    def run(self) -> None:
+        parts: list[Callable[[], None]] = [self.read_image, self.flavors, self.network, self.zones, self.security_groups, self.quotas]
+        for part in parts:
+            try:
+                part()
+            except Rejected as error:
+                self.problems.append(f"{error}: give the credentials the role `member` in the project")
+            except Failure as failure:
+                if str(failure) not in self.problems:
+                    self.problems.append(str(failure))
+
+    def read_image(self) -> None:
+        self.image = find_image(self.cloud, self.settings)
+
+    def flavors(self) -> None:
+        flavors = Flavors.fetch(self.cloud, self.settings.flavors)
+        for size in SIZES:
+            try:
+                flavor = flavors.choose(size, self.image["min_disk"])
+            except Failure as failure:
+                # A catalog need not offer the larger sizes.
+                (self.problems if size in flavors.named or size == "small" else self.warnings).append(str(failure))
+                continue
+            advice = f"set `openstack.flavors.{size}` to another"
+            if flavor.disk_gb < self.image["min_disk"] or flavor.memory_mib < self.image["min_ram"]:
+                self.problems.append(f"the flavor {flavor.name} has less disk or memory than the image {self.settings.image} needs: {advice}")
+            elif flavor.disk_gb < MIN_DISK_GB:
+                self.warnings.append(f"the flavor {flavor.name} has only {flavor.disk_gb} GB for the system, images and volumes: {advice}")
+
+    def network(self) -> None:
+        network, name = find_network(self.cloud, self.settings), self.settings.network
+        mtu = network.get("mtu") or MIN_ENCRYPTED_MTU
+        if mtu < MIN_MTU:
+            self.problems.append(f"the network {name} has an MTU of {mtu}, which is too small for the pod network: raise it to {MIN_ENCRYPTED_MTU}")
+        elif mtu < MIN_ENCRYPTED_MTU:
+            self.warnings.append(f"the network {name} has an MTU of {mtu}, which is too small for WireGuard: raise it to {MIN_ENCRYPTED_MTU}")
+        subnets = self.cloud.get_all(NEUTRON, "/subnets", "subnets", network_id=network["id"])
+        ipv4 = [it for it in subnets if it["ip_version"] == 4]
+        # A project cannot always read the subnets of a network that is not its own.
+        if not ipv4 and len(subnets) == len(network["subnets"]):
+            self.problems.append(f"the network {name} has no IPv4 subnet: add one with `openstack subnet create`")
+        elif any(not it["gateway_ip"] for it in ipv4):
+            self.warnings.append(f"the network {name} has a subnet without a gateway: set one, unless the hosts need nothing outside it")
+
+    def zones(self) -> None:
+        available = available_zones(self.cloud)
+        choice = f"choose `openstack.zones` from {', '.join(available)}" if available else "ask the cloud's operator"
+        for zone in self.settings.zones:
+            if zone not in available:
+                self.problems.append(f"the zone {zone} does not exist or is unavailable: {choice}")
+        if not self.settings.zones and not usable_zones([], available):
+            self.problems.append(f"the cloud has no available zone: {choice}")
+
+    def security_groups(self) -> None:
+        rules = [rule for group in find_named_groups(self.cloud, self.settings) for rule in group["security_group_rules"]]
+        if not self.settings.security_groups:
+            return
+        names = ", ".join(self.settings.security_groups)
+        if not any(admits_ssh(it) for it in rules):
+            self.problems.append(f"no rule of the security groups {names} admits SSH: admit the brokers' hosts, or remove the setting")
+        elif not all(any(admits_everything(it, direction) for it in rules) for direction in ("ingress", "egress")):
+            self.warnings.append(f"the security groups {names} limit traffic: make sure that they admit the clusters' firewall ports")
+
+    def quotas(self) -> None:
+        limits = self.cloud.get(NOVA, "/limits")["limits"]["absolute"]
+        quotas = [(unit, limits[limit], limits[used], needed) for limit, used, unit, needed in COMPUTE_QUOTAS]
+        details = self.cloud.find(NEUTRON, f"/quotas/{self.cloud.project}/details")
+        if details is not None:
+            ports, groups = details["quota"]["port"], details["quota"]["security_group"]
+            quotas.append(("ports", ports["limit"], ports["used"], 1))
+            if not self.settings.security_groups and not find_own_groups(self.cloud, self.settings):
+                quotas.append(("security groups", groups["limit"], groups["used"], 1))
+        exhausted = [
+            f"the project uses {used} of its quota of {limit} {unit}, which leaves no room for a host: have it raised"
+            for unit, limit, used, needed in quotas
+            if 0 <= limit < used + needed
+        ]
+        if exhausted:
+            # A platform that has filled its quota is set up correctly.
+            is_in_use = self.cloud.get(NOVA, "/servers", tags=tag("owner", self.settings.owner), limit="1")["servers"]
+            (self.warnings if is_in_use else self.problems).extend(exhausted)
+
+
+def admits_ssh(rule: Json) -> bool:
+    is_tcp = rule["protocol"] in (None, "tcp", "6")
+    has_port = (rule["port_range_min"] or 0) <= 22 <= (rule["port_range_max"] or 65535)
+    return (rule["direction"], rule["ethertype"]) == ("ingress", "IPv4") and is_tcp and has_port

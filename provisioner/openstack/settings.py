@@ -1,0 +1,41 @@
+"""The `openstack` section, which the provisioner has validated and written as JSON."""
+
+import json
+from dataclasses import dataclass
+
+from failures import InvalidCall
+
+
+@dataclass(frozen=True)
+class Settings:
+    clouds: str
+    # None selects the file's only cloud.
+    cloud: str | None
+    # The CA of the API's certificates, in place of `cacert` in the clouds file.
+    ca: str | None
+    owner: str
+    image: str
+    network: str
+    # By size. A size without an entry gets the smallest flavor that fits.
+    flavors: dict[str, str]
+    zones: list[str]
+    security_groups: list[str]
+
+    @staticmethod
+    def read(path: str) -> "Settings":
+        try:
+            with open(path, "rb") as file:
+                fields = json.load(file)
+            return Settings(
+                clouds=fields["clouds"],
+                cloud=fields.get("cloud"),
+                ca=fields.get("ca"),
+                owner=fields["owner"],
+                image=fields["image"],
+                network=fields["network"],
+                flavors={size: name for size, name in (fields.get("flavors") or {}).items() if name},
+                zones=fields.get("zones") or [],
+                security_groups=fields.get("security_groups") or [],
+            )
+        except (OSError, ValueError, KeyError) as error:
+            raise InvalidCall(f"the settings in {path} are unusable ({error!r}): run the provider as `provisioner openstack`") from None

@@ -1,0 +1,33 @@
+"""The marks by which the provider finds its servers and ports. Each is set by the request that creates the object."""
+
+import hashlib
+import re
+from dataclasses import dataclass
+
+# Nova's limit. It also forbids commas and slashes, and its database ignores case.
+MAX_TAG_CHARACTERS = 60
+
+
+@dataclass(frozen=True)
+class Scope:
+    """The hosts of a cluster, or only that of one key."""
+
+    owner: str
+    cluster: str
+    key: str | None = None
+
+    def server_tags(self) -> list[str]:
+        tags = [tag("owner", self.owner), tag("cluster", self.cluster)]
+        return tags if self.key is None else [*tags, tag("key", self.key)]
+
+    def port_description(self) -> str:
+        """Neutron tags a port only in a second request. So the description has the owner and the cluster, and the name is the key."""
+        return f"{tag('owner', self.owner)} {tag('cluster', self.cluster)}"
+
+
+def tag(kind: str, value: str) -> str:
+    """`gatehouse-KIND=VALUE` if Nova can store that faithfully, and otherwise a digest."""
+    literal = f"gatehouse-{kind}={value}"
+    if len(literal) <= MAX_TAG_CHARACTERS and re.fullmatch("[a-z0-9.-]+", value):
+        return literal
+    return f"gatehouse-{kind}~{hashlib.sha256(value.encode()).hexdigest()}"[:MAX_TAG_CHARACTERS]
