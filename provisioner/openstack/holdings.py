@@ -12,6 +12,7 @@ from tags import Scope
 MAX_POLL_INTERVAL_SECONDS = 5
 # How long a caller goes without a full look.
 BRIEF_WAIT_SECONDS = 20
+FAULT_TIMEOUT_SECONDS = 2
 
 
 @dataclass(frozen=True)
@@ -23,7 +24,7 @@ class Holdings:
     def find(cloud: Cloud, scope: Scope) -> "Holdings":
         tags = scope.server_tags()
         listed = cloud.get_all(NOVA, "/servers/detail", "servers", tags=",".join(tags))
-        servers = {it["id"]: Server.parse(it) for it in listed if exists(it) and is_tagged(it, tags)}
+        servers = {it["id"]: Server.parse(with_fault(cloud, it)) for it in listed if exists(it) and is_tagged(it, tags)}
         ports = []
         for port in find_ports(cloud, scope):
             # A listing silently omits the servers of a cell that is down. A request for one of them fails, as it should.
@@ -61,6 +62,16 @@ def find_ports(cloud: Cloud, scope: Scope) -> list[Port]:
         marks["name"] = scope.key
     listed = cloud.get_all(NEUTRON, "/ports", "ports", **marks)
     return [Port.parse(port) for port in listed if all(port.get(name) == value for name, value in marks.items())]
+
+
+def with_fault(cloud: Cloud, server: Json) -> Json:
+    """A listing has the faults of only one cell, which may lack "no valid host". And Nova records a fault just after the status."""
+    if server["status"] == "ERROR" and "fault" not in server:
+        for _ in polls(FAULT_TIMEOUT_SECONDS):
+            found = cloud.find(NOVA, f"/servers/{server['id']}")
+            if found is None or "fault" in found["server"]:
+                return dict(found["server"]) if found else server
+    return server
 
 
 def is_tagged(server: Json, tags: list[str]) -> bool:
