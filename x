@@ -101,8 +101,8 @@ Tests and checks:
                       ./x test fresh './x test fast'
                       GATEHOUSE_MIRROR=http://... ./x test fresh    use another Debian mirror
 
-  lint            Run rustfmt, the module layering check, shellcheck, actionlint, tsc on the web pages, cargo-deny
-                  (licences, bans, sources), and clippy on all targets with warnings denied.
+  lint            Run rustfmt, the module layering check, shellcheck, actionlint, tsc on the web pages, mypy on the
+                  OpenStack provider, cargo-deny (licences, bans, sources), and clippy on all targets with warnings denied.
 
   advisories      Check the dependencies against the RustSec advisory database. Needs access to GitHub.
 
@@ -431,14 +431,15 @@ bpf() {
 
 lint() {
     # shellcheck disable=SC2086
-    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck node-typescript:tsc
+    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck node-typescript:tsc mypy:mypy
     check_format
     stage 'module layering' floors
-    stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
+    stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh tests/host/openstack/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
         docs/examples/*.sh provisioner/src/model/render/*.sh tests/tests/long/*.sh tests/tests/long/platform/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage 'tsc of the fleet page' tsc --checkJs --project crates/broker/src/admin/assets/jsconfig.json
     stage 'tsc of the console' tsc --checkJs --project crates/broker/src/api/console/jsconfig.json
+    stage mypy mypy --config-file tests/host/openstack/mypy.ini --cache-dir "$target/mypy" provisioner/openstack/*.py
     stage actionlint workflows
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
@@ -599,7 +600,7 @@ main() {
     [ $# = 0 ] || shift
     caller=$PWD
     cd "$root"
-    for part in conda kubernetes parts peers root qemu libvirt needs scenarios tiers pages leftovers fresh hot_code site; do
+    for part in conda kubernetes parts peers root qemu libvirt openstack needs scenarios tiers pages leftovers fresh hot_code site; do
         # shellcheck disable=SC1090 # each is checked by itself
         . "$root/tests/host/$part.sh"
     done
@@ -627,6 +628,7 @@ main() {
         # For ./x itself.
         download) download "$@" ;;
         make-host-root) host_root ;;
+        make-openstack-root) openstack_root ;;
         *) wrong "unknown command '$command'" ;;
     esac
 }

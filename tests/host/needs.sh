@@ -54,7 +54,7 @@ packages_for() {
             edge) echo "$NEEDS_EDGE faketime:faketime bind9-dnsutils:dig" ;;
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
-            hosts | libvirt) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
+            hosts | libvirt | openstack) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
             qemu) echo "$NEEDS_QEMU $NEEDS_CONDA" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
             benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD" ;;
@@ -74,6 +74,7 @@ download() {
             hosts) as_root_x make-host-root ;;
             qemu) qemu_root ;;
             libvirt) (export GATEHOUSE_HOST_RELEASE=bookworm && host_root) && libvirt_root ;;
+            openstack) as_root_x make-openstack-root ;;
             parts) build_parts ;;
             promtool) fetch_promtool ;;
             postgres) fetch_packages postgres-15 postgresql-15 postgresql-client-15 ;;

@@ -7,6 +7,7 @@ pub mod http2;
 pub mod keepalived;
 pub mod keycloak;
 pub mod nginx;
+pub mod openstack;
 pub mod pebble;
 pub mod postgres;
 pub mod public_dns;
