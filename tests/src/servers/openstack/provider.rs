@@ -20,6 +20,7 @@ use crate::process::Process;
 use crate::tool::Output;
 use crate::{program, wait};
 
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../provisioner/openstack");
 const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// `$0` is the root, `$1` the call's folder, `$2` the program or its sources, and the rest the command.
@@ -116,7 +117,10 @@ impl Provider {
             Sdk::Debian12 => self.root.clone(),
             Sdk::Debian13 => self.root.join("trixie"),
         };
-        let (program, words) = match std::env::var_os("GATEHOUSE_OPENSTACK_PROVIDER") {
+        // The provisioner turns the report of `check` into text, so that verb runs from the sources.
+        let sources = std::env::var_os("GATEHOUSE_OPENSTACK_PROVIDER")
+            .or_else(|| (verb == "check").then(|| SOURCES.into()));
+        let (program, words) = match sources {
             Some(sources) => (sources.into(), "python3 -I -B /tmp/program"),
             None => (
                 program::binary("provisioner")?,
