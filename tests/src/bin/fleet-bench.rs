@@ -94,7 +94,13 @@ fn list(broker: &Broker) {
 /// Tokens for kubectl during the sweeps. A latency counts from the time at which its request was due.
 fn tokens(broker: &Broker) {
     // An account's password has at most 200 sessions, so each is used five times.
-    let sessions = Vec::from_iter((0..200).map(|_| broker.log_in("platform")));
+    // As with kubectl's plugin, each token needs a new connection. The broker admits only 128 from one address.
+    let log_in = |_| {
+        let session = broker.log_in("platform");
+        session.disconnect();
+        session
+    };
+    let sessions = Vec::from_iter((0..200).map(log_in));
     let start = Instant::now();
     let time = |user: u32| {
         let due = start + TOKEN_EVERY * user;
@@ -102,6 +108,7 @@ fn tokens(broker: &Broker) {
         let session = &sessions[user as usize % sessions.len()];
         let path = format!("accounts/platform/clusters/{user}/token");
         session.call("POST", &path, &Value::Null).expect(200);
+        session.disconnect();
         due.elapsed().as_secs_f64() * 1e3
     };
     let mut times: Vec<f64> = thread::scope(|scope| {

@@ -104,6 +104,12 @@ impl Client {
         Ok(response)
     }
 
+    /// Closes the connection that is kept for the next request.
+    pub fn disconnect(&self) {
+        let kept = self.connection.lock();
+        *kept.unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// Sends a request for `/v2/service_instances/PATH` until a response arrives. A null body is omitted.
     pub fn request(&self, method: &str, path: &str, body: &Value) -> Reply {
         self.send(method, &format!("/v2/service_instances/{path}"), body)
