@@ -2,7 +2,7 @@
 //!
 //! Only the log thread adds records, and a reader holds the lock only while it copies some, so no request ever waits here. A
 //! record is filed under the tenant of its route, and one without a route is not kept. A tenant's records push out only its own,
-//! and its errors have a buffer of their own, so that ordinary traffic does not push them out.
+//! and its errors have a buffer of their own, so that neither ordinary traffic nor a scanner's 404s push them out.
 
 mod hosts;
 
@@ -26,6 +26,7 @@ const MAX_AGE: Duration = Duration::from_hours(24);
 /// How often old records are removed, and the buffers of idle tenants are cut to their share.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 const FIRST_ERROR_STATUS: u16 = 400;
+const NOT_FOUND: u16 = 404;
 
 static LOGS: LazyLock<Mutex<TenantLogs>> =
     LazyLock::new(|| Mutex::new(TenantLogs::new(SystemTime::now())));
@@ -41,6 +42,7 @@ struct TenantLog {
     /// That of its last record. It starts at the time in microseconds, so it grows across restarts and tells nothing about others.
     position: u64,
     ordinary: Buffer,
+    not_found: Buffer,
     errors: Buffer,
     hosts: HostCounters,
 }
@@ -125,6 +127,7 @@ impl TenantLogs {
             .or_insert_with(|| TenantLog {
                 position: microseconds(now),
                 ordinary: Buffer::default(),
+                not_found: Buffer::default(),
                 errors: Buffer::default(),
                 hosts: HostCounters::default(),
             });
@@ -132,10 +135,10 @@ impl TenantLogs {
         record.text = text.to_vec();
         log.position += 1;
         log.hosts.count(host_of(&record), record.status, now);
-        let buffer = if record.status < FIRST_ERROR_STATUS {
-            &mut log.ordinary
-        } else {
-            &mut log.errors
+        let buffer = match record.status {
+            ..FIRST_ERROR_STATUS => &mut log.ordinary,
+            NOT_FOUND => &mut log.not_found,
+            _ => &mut log.errors,
         };
         buffer.bytes += size(&record);
         buffer.records.push_back((log.position, record));
@@ -153,11 +156,11 @@ impl TenantLogs {
         let share = self.share();
         self.by_tenant.retain(|_, log| {
             log.trim(share);
-            for buffer in [&mut log.ordinary, &mut log.errors] {
+            for buffer in [&mut log.ordinary, &mut log.not_found, &mut log.errors] {
                 buffer.remove_while(|_, oldest| is_expired(oldest, now));
                 buffer.records.shrink_to(2 * buffer.records.len());
             }
-            log.ordinary.bytes + log.errors.bytes > 0
+            log.ordinary.bytes + log.not_found.bytes + log.errors.bytes > 0
         });
     }
 
@@ -185,6 +188,7 @@ impl TenantLogs {
         let statuses = query.min_status.unwrap_or(0)..=query.max_status.unwrap_or(u16::MAX);
         let buffers = [
             (*statuses.start() < FIRST_ERROR_STATUS).then_some(&log.ordinary),
+            statuses.contains(&NOT_FOUND).then_some(&log.not_found),
             (*statuses.end() >= FIRST_ERROR_STATUS).then_some(&log.errors),
         ];
         let is_wanted = |record: &Record| {
@@ -226,8 +230,11 @@ impl TenantLog {
     fn trim(&mut self, share: usize) {
         let for_errors = share / 4;
         self.errors.remove_while(|bytes, _| bytes > for_errors);
+        let for_not_found = share / 8;
+        self.not_found
+            .remove_while(|bytes, _| bytes > for_not_found);
         self.ordinary
-            .remove_while(|bytes, _| bytes > share - for_errors);
+            .remove_while(|bytes, _| bytes > share - for_errors - for_not_found);
     }
 }
 

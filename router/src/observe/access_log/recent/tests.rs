@@ -45,7 +45,7 @@ fn a_flood_pushes_out_neither_its_tenants_errors_nor_another_tenants_lines() {
     add(&mut logs, "ab", "Busy.example.:443", 502, start());
     add(&mut logs, "", "shop.example", 404, start());
     for number in 0..20_000 {
-        add(&mut logs, "ab", "busy.example", 200, start());
+        add(&mut logs, "ab", "busy.example", 404, start());
         add(
             &mut logs,
             "ab",
