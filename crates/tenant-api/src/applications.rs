@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A cluster's applications. Each list has at most 20 entries.
+/// A cluster's applications. There are at most 100 URLs, and 20 entries in each other list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Applications {
@@ -17,6 +17,9 @@ pub struct Applications {
     pub volumes: Vec<VolumeUsage>,
     /// Whether a list was longer.
     pub truncated: bool,
+    /// When this was read, in RFC 3339, if later health checks could not read it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub as_of: Option<String>,
 }
 
 /// A public TCP port.
@@ -47,6 +50,9 @@ pub struct UnreadyWorkload {
     pub reason: Option<String>,
     /// Its latest warnings, the newest first.
     pub events: Vec<String>,
+    /// The kubectl command that shows most about the cause.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub command: String,
 }
 
 /// How full a volume is.
@@ -58,6 +64,12 @@ pub struct VolumeUsage {
     pub used_bytes: u64,
     /// Its size.
     pub capacity_bytes: u64,
+    /// How full its file system is, from 0 to 100. That needs a part of the size for itself, and is full before all of it is in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space_percent: Option<u8>,
+    /// How many of the files that it can hold exist, from 0 to 100.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inodes_percent: Option<u8>,
 }
 
 /// The load of a node.
@@ -81,6 +93,7 @@ impl VolumeUsage {
     /// The share of the volume that is in use, from 0 to 100.
     #[must_use]
     pub fn percent(&self) -> u64 {
-        (self.used_bytes.saturating_mul(100) / self.capacity_bytes.max(1)).min(100)
+        let of_size = self.used_bytes.saturating_mul(100) / self.capacity_bytes.max(1);
+        self.space_percent.map_or(of_size, u64::from).min(100)
     }
 }

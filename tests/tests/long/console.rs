@@ -63,7 +63,7 @@ fn every_page_and_state_works_by_keyboard_and_passes_axe() {
     }
     tab.fill("api_allow", "office");
     tab.press("Create cluster");
-    tab.shows("form .alert", "api_allow");
+    tab.shows("form .alert", "Allowed clients");
     tab.inspect("order-failed");
     tab.press("Cancel");
     tab.shows("h1", "Clusters");

@@ -49,8 +49,13 @@ pub(super) fn describe(applications: &Applications) -> String {
         unready,
         volumes,
         truncated,
+        as_of,
     } = applications;
-    let mut parts = Vec::new();
+    let mut parts = Vec::from_iter(as_of.iter().map(|time| {
+        one_line(&format!(
+            "The last health check could not read the cluster. The following is as of {time}."
+        )) + "\n"
+    }));
     if !urls.is_empty() {
         parts.push(table(["URL"], urls.iter().map(|it| [it.clone()])));
     }
@@ -63,14 +68,19 @@ pub(super) fn describe(applications: &Applications) -> String {
         ));
     }
     if !volumes.is_empty() {
-        let rows = volumes
-            .iter()
-            .map(|it| [it.claim.clone(), share(it.used_bytes, it.capacity_bytes)]);
-        parts.push(table(["VOLUME", "USED"], rows));
+        let rows = volumes.iter().map(|volume| {
+            let used = share(volume.used_bytes, volume.capacity_bytes);
+            [
+                volume.claim.clone(),
+                used,
+                format!("{} %", volume.percent()),
+            ]
+        });
+        parts.push(table(["VOLUME", "USED", "FULL"], rows));
     }
     parts.extend(unready.iter().map(workload));
     if *truncated {
-        parts.push("Only the first 20 entries of each list are shown.\n".to_owned());
+        parts.push("Long lists are cut short; kubectl shows all entries.\n".to_owned());
     }
     parts.iter().flat_map(|it| ["\n", it]).collect()
 }
@@ -89,10 +99,11 @@ fn workload(workload: &UnreadyWorkload) -> String {
     )];
     if let Some(pod) = &workload.pod {
         let reason = workload.reason.as_deref().unwrap_or("not ready");
-        lines.push(format!(
-            "  {pod}: {reason}; see `kubectl logs --namespace {namespace} {pod}`"
-        ));
+        lines.push(format!("  {pod}: {reason}"));
     }
     lines.extend(workload.events.iter().map(|it| format!("  {it}")));
+    if !workload.command.is_empty() {
+        lines.push(format!("  For more, run `{}`", workload.command));
+    }
     lines.iter().map(|it| one_line(it) + "\n").collect()
 }

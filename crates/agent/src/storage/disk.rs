@@ -91,6 +91,10 @@ pub(super) fn inventory() -> Result<Inventory> {
         if mounts.images.get(&image.volume) == Some(&image.copy) {
             let usage = statvfs(&*mount_point(&image.volume)).ok();
             image.used = usage.map(|it| (it.blocks() - it.blocks_free()) * it.fragment_size());
+            image.space_percent =
+                usage.and_then(|it| taken_percent(it.blocks(), it.blocks_available()));
+            image.inodes_percent =
+                usage.and_then(|it| taken_percent(it.files(), it.files_available()));
             image.is_read_only = mounts.read_only.contains(&image.volume)
                 || mounts.read_only.contains(&image.stem());
         }
@@ -111,6 +115,12 @@ pub(super) fn inventory() -> Result<Inventory> {
         in_use: mounts.pods.into_keys().collect(),
         has_btrfs: container::has_btrfs(),
     })
+}
+
+/// `None` if the file system has no such limit.
+fn taken_percent(total: u64, available: u64) -> Option<u8> {
+    let percent = (total.saturating_sub(available) * 100).checked_div(total)?;
+    percent.try_into().ok()
 }
 
 /// Each image, with the bytes that its file takes on the disk.

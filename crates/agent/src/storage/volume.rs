@@ -115,6 +115,12 @@ pub struct Image {
     pub is_staged: bool,
     /// The bytes in use, if it is mounted.
     pub used: Option<u64>,
+    /// The percentage of its file system's blocks that no file can get, if it is mounted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space_percent: Option<u8>,
+    /// The percentage of its inodes that are in use, if it is mounted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inodes_percent: Option<u8>,
     /// Whether it lies in a Btrfs container.
     #[serde(default)]
     pub has_snapshots: bool,

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use tenant_api::{AccessLog, HostTraffic, LoggedRequest};
 
-use crate::model::access_log::{Cursor, LogQuery, RouterLog};
+use crate::model::access_log::{Cursor, HEALTH_CHECK_AGENT, LogQuery, RouterLog};
 use crate::model::bounds::MAX_ITEMS;
 
 /// Reads a status such as `404`, a class such as `5xx`, or a range such as `400-599`.
@@ -42,7 +42,10 @@ pub(crate) fn merge(query: &LogQuery, logs: Vec<RouterLog>, api_host: &str) -> A
         merged.partial |= page.is_none();
         let page = page.unwrap_or_default();
         merged.skipped |= page.skipped;
-        merged.requests.extend(page.requests);
+        let requests = page.requests.into_iter();
+        merged
+            .requests
+            .extend(requests.filter(|request| !is_health_check(request)));
         for counted in page.hosts {
             let sum = hosts.entry(counted.host.clone()).or_default();
             sum.host = counted.host;
@@ -68,6 +71,11 @@ pub(crate) fn merge(query: &LogQuery, logs: Vec<RouterLog>, api_host: &str) -> A
     merged.hosts.truncate(MAX_ITEMS);
     merged.cursor = cursor.to_string();
     merged
+}
+
+/// A visitor can send that user agent too, but hides only its requests for these two paths.
+fn is_health_check(request: &LoggedRequest) -> bool {
+    request.user_agent == HEALTH_CHECK_AGENT && ["/version", "/healthz"].contains(&&*request.path)
 }
 
 /// The router's reasons are codes of its access log, which stay the same between versions.
@@ -127,7 +135,7 @@ fn explain_response(status: u16) -> Option<&'static str> {
             "the cluster sent this, usually because the ingress cannot connect to a pod: check that the Service has a ready pod, and that its targetPort is the port on which the container listens"
         }
         503 => {
-            "the cluster sent this, usually because the Service has no ready pod: check the workloads in `gatehouse show`, and the Service's name and port in the Ingress"
+            "the cluster sent this, usually because the Service has no ready pod: check the workloads in `gatehouse show`, the Service's selector, and its name and port in the Ingress"
         }
         504 => {
             "the cluster sent this, usually because the application responded too slowly, or a NetworkPolicy blocks the ingress"

@@ -6,18 +6,20 @@ use std::collections::BTreeMap;
 use tenant_api::{PublicPort, UnreadyWorkload, VolumeUsage};
 
 use crate::model::bounds::{MAX_ITEMS, cut};
+use crate::model::clock::{Millis, rfc3339_seconds};
 use crate::model::record::{Applications, NodeUsage};
 
+const MAX_URLS: usize = 100;
 const MAX_EVENTS: usize = 3;
-/// The workloads whose events are kept. Those take most of the space.
+/// The workloads that keep more than their newest event. Events take most of the space.
 const MAX_WORKLOADS_WITH_EVENTS: usize = 5;
 
-pub(crate) fn bounded(found: &Applications) -> Applications {
+fn bounded(found: &Applications) -> Applications {
     let workload = |(index, it): (usize, &UnreadyWorkload)| {
         let events = if index < MAX_WORKLOADS_WITH_EVENTS {
             MAX_EVENTS
         } else {
-            0
+            1
         };
         UnreadyWorkload {
             kind: cut(&it.kind),
@@ -28,6 +30,7 @@ pub(crate) fn bounded(found: &Applications) -> Applications {
             events: it.events.iter().take(events).map(|it| cut(it)).collect(),
             ready: it.ready,
             wanted: it.wanted,
+            command: String::new(),
         }
     };
     let port = |it: &PublicPort| PublicPort {
@@ -39,20 +42,10 @@ pub(crate) fn bounded(found: &Applications) -> Applications {
         ..*it
     };
     let mut volumes = Vec::from_iter(&found.volumes);
-    volumes.sort_by_key(|it| Reverse(it.percent()));
-    let lengths = [
-        found.urls.len(),
-        found.ports.len(),
-        found.unready.len(),
-        volumes.len(),
-    ];
+    volumes.sort_by_key(|it| Reverse(it.percent().max(it.inodes_percent.unwrap_or(0).into())));
+    let lengths = [found.ports.len(), found.unready.len(), volumes.len()];
     Applications {
-        urls: found
-            .urls
-            .iter()
-            .take(MAX_ITEMS)
-            .map(|it| cut(it))
-            .collect(),
+        urls: found.urls.iter().take(MAX_URLS).map(|it| cut(it)).collect(),
         ports: found.ports.iter().take(MAX_ITEMS).map(port).collect(),
         unready: found
             .unready
@@ -62,7 +55,51 @@ pub(crate) fn bounded(found: &Applications) -> Applications {
             .map(workload)
             .collect(),
         volumes: volumes.into_iter().take(MAX_ITEMS).map(volume).collect(),
-        truncated: lengths.iter().any(|it| *it > MAX_ITEMS),
+        as_of: None,
+        truncated: found.urls.len() > MAX_URLS || lengths.iter().any(|it| *it > MAX_ITEMS),
+    }
+}
+
+/// What a check has found or, if it could not read that, what the check at `earlier_check` had, with its age.
+pub(crate) fn latest(
+    found: Option<&Applications>,
+    earlier: Option<Applications>,
+    earlier_check: Millis,
+) -> Option<Applications> {
+    found.map(bounded).or_else(|| {
+        let mut kept = earlier?;
+        kept.as_of
+            .get_or_insert_with(|| rfc3339_seconds(earlier_check));
+        Some(kept)
+    })
+}
+
+/// Adds each workload's command, which the record does not store.
+pub(crate) fn with_commands(stored: &Applications) -> Applications {
+    let mut applications = stored.clone();
+    for workload in &mut applications.unready {
+        workload.command = command(workload);
+    }
+    applications
+}
+
+/// Only a container that has started has a log.
+fn command(workload: &UnreadyWorkload) -> String {
+    let namespace = &workload.namespace;
+    let Some(pod) = &workload.pod else {
+        let kind = workload.kind.to_lowercase();
+        return format!(
+            "kubectl describe --namespace {namespace} {kind} {}",
+            workload.name
+        );
+    };
+    match workload.reason.as_deref() {
+        None | Some("CrashLoopBackOff") => format!("kubectl logs --namespace {namespace} {pod}"),
+        // An init container has not finished, and the others have no log yet.
+        Some("PodInitializing") => {
+            format!("kubectl logs --namespace {namespace} {pod} --all-containers --ignore-errors")
+        }
+        Some(_) => format!("kubectl describe --namespace {namespace} pod {pod}"),
     }
 }
 
@@ -101,6 +138,8 @@ mod tests {
             claim: long.clone(),
             used_bytes,
             capacity_bytes: 100,
+            space_percent: None,
+            inodes_percent: None,
         };
         let kept = bounded(&Applications {
             urls: vec![long.clone(); 100],
@@ -108,9 +147,59 @@ mod tests {
             volumes: (0..100).map(volume).collect(),
             ..Applications::default()
         });
-        assert!(serde_json::to_string(&kept).unwrap().len() < 40_000);
+        assert!(serde_json::to_string(&kept).unwrap().len() < 70_000);
+        assert!(
+            kept.unready
+                .iter()
+                .all(|workload| !workload.events.is_empty())
+        );
         assert!(kept.truncated);
         assert_eq!(kept.volumes[0].percent(), 99);
+    }
+
+    #[test]
+    fn the_log_is_advised_only_for_a_container_that_has_started() {
+        for (pod, reason, expected) in [
+            (None, None, "describe --namespace shop deployment web"),
+            (Some("web-1"), None, "logs --namespace shop web-1"),
+            (
+                Some("web-1"),
+                Some("CrashLoopBackOff"),
+                "logs --namespace shop web-1",
+            ),
+            (
+                Some("web-1"),
+                Some("PodInitializing"),
+                "logs --namespace shop web-1 --all-containers --ignore-errors",
+            ),
+            (
+                Some("web-1"),
+                Some("ErrImagePull"),
+                "describe --namespace shop pod web-1",
+            ),
+        ] {
+            let workload = UnreadyWorkload {
+                kind: "Deployment".to_owned(),
+                namespace: "shop".to_owned(),
+                name: "web".to_owned(),
+                pod: pod.map(str::to_owned),
+                reason: reason.map(str::to_owned),
+                ..UnreadyWorkload::default()
+            };
+            assert_eq!(command(&workload), format!("kubectl {expected}"));
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_kept_with_the_time_of_its_last_reading() {
+        let found = Applications {
+            urls: vec!["https://shop.example/".to_owned()],
+            ..Applications::default()
+        };
+        let stale = latest(None, latest(None, Some(found.clone()), 1000), 9000).unwrap();
+        assert_eq!(stale.urls, found.urls);
+        assert_eq!(stale.as_of.as_deref(), Some("1970-01-01T00:00:01Z"));
+        assert_eq!(latest(Some(&found), Some(stale), 9000), Some(found));
     }
 
     #[test]

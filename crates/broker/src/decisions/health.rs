@@ -35,17 +35,25 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         tenant_problems: bounded(&report.tenant_problems),
         codes: report.codes.iter().take(MAX_ITEMS).cloned().collect(),
         domain_problems: bounded(&report.domain_problems),
-        domains: Vec::from_iter(report.domains.iter().map(|it| Domain {
-            problem: it.problem.as_deref().map(cut),
-            ..it.clone()
-        })),
+        // A tenant still needs the DNS records of a pending domain while its masters cannot be asked.
+        domains: match report.workers_down.is_none() && report.domains.is_empty() {
+            true => before.domains,
+            false => Vec::from_iter(report.domains.iter().map(|it| Domain {
+                problem: it.problem.as_deref().map(cut),
+                ..it.clone()
+            })),
+        },
         volume_notices: match report.claims {
             Some(_) => bounded(&report.volume_notices),
             None => before.volume_notices,
         },
         certificate_days: report.certificate_days,
         systems: report.systems.clone(),
-        applications: report.applications.as_ref().map(applications::bounded),
+        applications: applications::latest(
+            report.applications.as_ref(),
+            before.applications,
+            before.checked,
+        ),
         usage: applications::usage(&report.usage, &before.usage),
         // A token needs it also while no master can be reached over SSH.
         api_ca: report

@@ -1,6 +1,7 @@
 //! What a tenant must know or fix. The operator sees the same texts, but they raise no alert.
 
 use config::roles::Role;
+use tenant_api::VolumeUsage;
 
 use crate::decisions::{gate, volumes};
 use crate::model::clock::{DAY, Millis, rfc3339, rfc3339_seconds};
@@ -9,7 +10,7 @@ use crate::model::situation::Situation;
 
 /// How long a loss is shown.
 const LOSS_MILLIS: Millis = 30 * DAY;
-/// The file system needs some of a volume for itself, so writes fail before all of it is in use.
+/// It leaves a tenant time to act before writes fail.
 const FULL_PERCENT: u64 = 85;
 
 pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
@@ -56,13 +57,22 @@ pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
 fn of_full_volumes(cluster: &Cluster) -> impl Iterator<Item = String> {
     let applications = cluster.health.iter().flat_map(|it| &it.applications);
     let volumes = applications.flat_map(|it| &it.volumes);
-    volumes.filter(|it| it.percent() >= FULL_PERCENT).map(|it| {
-        format!(
-            "the volume of {} is {} % full: delete files, or raise the claim's `spec.resources.requests.storage`",
-            it.claim,
-            it.percent()
-        )
-    })
+    volumes.filter_map(of_full_volume)
+}
+
+fn of_full_volume(volume: &VolumeUsage) -> Option<String> {
+    let inodes_percent = u64::from(volume.inodes_percent.unwrap_or(0));
+    let state = if volume.percent() >= FULL_PERCENT {
+        format!("is {} % full", volume.percent())
+    } else if inodes_percent >= FULL_PERCENT {
+        format!("has {inodes_percent} % of the files that it can hold")
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the volume of {} {state}: delete files, or raise the claim's `spec.resources.requests.storage` and follow its events",
+        volume.claim
+    ))
 }
 
 /// The volumes that are lost, unavailable, restored or not backed up.
@@ -163,4 +173,34 @@ pub(super) fn has_needed_volumes(cluster: &Cluster, slot: &Slot) -> bool {
         .claims_at_risk(&slot.name)
         .iter()
         .all(|it| slot.may_lose(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_full_when_its_file_system_has_no_blocks_or_no_inodes() {
+        let notice = |space_percent, inodes_percent| {
+            of_full_volume(&VolumeUsage {
+                claim: "shop/data".to_owned(),
+                used_bytes: 11 << 20,
+                capacity_bytes: 16 << 20,
+                space_percent,
+                inodes_percent,
+            })
+        };
+        assert_eq!(notice(None, None), None);
+        assert_eq!(notice(Some(84), Some(84)), None);
+        assert!(
+            notice(Some(100), Some(1))
+                .unwrap()
+                .contains("is 100 % full")
+        );
+        assert!(
+            notice(Some(2), Some(99))
+                .unwrap()
+                .contains("99 % of the files")
+        );
+    }
 }

@@ -7,6 +7,9 @@ use std::ops::RangeInclusive;
 use aws_lc_rs::digest::{SHA256, digest};
 use tenant_api::{HostTraffic, LoggedRequest};
 
+/// The user agent of the requests with which a health check asks each router. Tenants are not shown them.
+pub const HEALTH_CHECK_AGENT: &str = "gatehouse-health-check";
+
 /// As many as a cluster file can have.
 const MAX_ROUTERS: usize = 64;
 

@@ -58,6 +58,8 @@ pub(crate) struct Item {
     node: String,
     capacity_bytes: u64,
     used_bytes: Option<u64>,
+    space_percent: Option<u8>,
+    inodes_percent: Option<u8>,
     backup_age_seconds: Option<u64>,
     /// Whether its class has backups.
     backup: bool,
@@ -144,6 +146,8 @@ impl Report {
                 claim: it.claim.clone(),
                 used_bytes: it.used_bytes?,
                 capacity_bytes: it.capacity_bytes,
+                space_percent: it.space_percent,
+                inodes_percent: it.inodes_percent,
             })
         };
         self.items.iter().filter_map(usage).collect()
@@ -239,12 +243,15 @@ impl Report {
                 rfc3339_seconds(from_unix_seconds(from.max(0)))
             ));
         }
+        let image = inventory.and_then(|it| it.image(&volume.location));
         self.items.push(Item {
             claim,
             volume: volume.name().to_owned(),
             node: node.clone(),
             capacity_bytes: volume.capacity,
-            used_bytes: inventory.and_then(|it| it.image(&volume.location)?.used),
+            used_bytes: image.and_then(|image| image.used),
+            space_percent: image.and_then(|image| image.space_percent),
+            inodes_percent: image.and_then(|image| image.inodes_percent),
             backup_age_seconds: age(BACKED_UP).map(i64::unsigned_abs),
             backup: volume.is_backed_up(),
             snapshots: has_snapshots,

@@ -81,7 +81,8 @@ impl Router {
                 is_explicit: true,
                 cas,
             };
-            read(router.begin(host, path, &[], false)?.send().await?).await
+            let headers = [("user-agent", broker::model::access_log::HEALTH_CHECK_AGENT)];
+            read(router.begin(host, path, &headers, false)?.send().await?).await
         };
         bounded(exchange).map_err(|it| it.root_cause().to_string())
     }

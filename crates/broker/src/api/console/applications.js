@@ -1,5 +1,6 @@
 // The sections of a cluster's page that show what runs in it, and how its visitors fare.
 
+import { call } from "./api.js";
 import { badge, command, copyable, h, meter, sentence, size, table } from "./dom.js";
 import { tableOr, title } from "./sections.js";
 import { counted } from "./text.js";
@@ -16,17 +17,17 @@ export function addresses({ applications, apps }) {
   ];
   return [
     title("Applications"),
+    applications.as_of !== undefined && h("p", { class: "alert warn" }, `The last health check could not read the cluster. Its applications, workloads and volumes are shown as of ${applications.as_of.slice(0, 19).replace("T", " ")} UTC.`),
     tableOr(["Kind", "Address"], rows, `Nothing is published yet. Create an Ingress for a host name like ${apps.replace("*", "shop")}.`),
-    applications.truncated && h("p", { class: "muted" }, "Only the first 20 entries of each list are shown."),
+    applications.truncated && h("p", { class: "muted" }, "Long lists are cut short; kubectl shows all entries."),
   ];
 }
 
 /** @param {Cluster} cluster */
 export function workloads({ applications }) {
   if (applications === null) return [];
-  const items = applications.unready.map(({ kind, namespace, name, ready, wanted, pod, reason, events }) => {
+  const items = applications.unready.map(({ kind, namespace, name, ready, wanted, reason, events, command: advice }) => {
     const head = h("div", { class: "row" }, h("strong", {}, `${kind} ${namespace}/${name}`), badge("not ready"), h("span", { class: "muted" }, `${ready} of ${counted(wanted, "pod")} ready`), reason && h("code", {}, reason));
-    const advice = pod === null ? `kubectl describe --namespace ${namespace} ${kind.toLowerCase()} ${name}` : `kubectl logs --namespace ${namespace} ${pod}`;
     return h("div", { class: "stack workload" }, head, events.length > 0 && h("ul", {}, ...events.map((it) => h("li", {}, it))), command(advice));
   });
   return [title("Workloads"), ...items, items.length === 0 && h("p", { class: "muted" }, "All workloads are ready.")];
@@ -75,6 +76,18 @@ export function requests(cluster, log) {
     log.partial && h("p", { class: "alert warn" }, "A router does not respond, so its requests are missing."),
     tableOr(["Host", "Last 30 to 60 minutes", "4xx", "5xx"], hosts, "No recent requests."),
     title("Recent errors and rejections"),
-    tableOr(["Latest request", "Status", "Count", "Cause"], errors, "No recent errors."),
+    tableOr(["Latest request", "Status", "Recently", "Cause"], errors, "No recent errors."),
   ];
+}
+
+/**
+ * Reads the 404s apart from the other errors, because a scanner's would fill any limit.
+ * @param {string} path The cluster's.
+ * @returns {Promise<import("./types").AccessLog>}
+ */
+export async function recentErrors(path) {
+  /** @type {import("./types").AccessLog[]} */
+  const logs = await Promise.all(["400-403", "404", "405-599"].map((status) => call("GET", `${path}/logs?status=${status}&limit=100`)));
+  const requests = logs.flatMap((log) => log.requests).sort((one, other) => one.time.localeCompare(other.time));
+  return { requests, partial: logs.some((log) => log.partial), hosts: logs[0]?.hosts ?? [] };
 }

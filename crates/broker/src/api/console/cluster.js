@@ -69,13 +69,13 @@ export function clusterPage(account, name) {
    * Fills a section from a route of its own, whose failure leaves the other sections working.
    * @param {HTMLElement} target
    * @param {string} title
-   * @param {string} route
+   * @param {string | (() => Promise<unknown>)} route Or a function that makes the requests.
    * @param {(data: any) => Child[]} build
    */
   const load = async (target, title, route, build) => {
     if (!isRunning(context.cluster)) return render(target, null, () => []);
     try {
-      const data = await call("GET", path + route);
+      const data = await (typeof route === "string" ? call("GET", path + route) : route());
       render(target, [data, context.cluster.state, context.cluster.applications?.volumes], () => build(data));
     } catch (error) {
       render(target, messageOf(error), () => [sections.title(title), h("p", { class: "alert" }, messageOf(error))]);
@@ -125,7 +125,7 @@ export function clusterPage(account, name) {
     [slowKey, slowAt] = [key, Date.now()];
     await Promise.all([
       load(parts.traffic, "Traffic", `/traffic?range=${range}`, trafficSection),
-      load(parts.requests, "Requests by host", "/logs?status=400-599&limit=300", (it) => applications.requests(context.cluster, it)),
+      load(parts.requests, "Requests by host", () => applications.recentErrors(path), (it) => applications.requests(context.cluster, it)),
       load(parts.volumes, "Volumes", "/volumes", (it) => sections.volumes(context, it.volumes, it.stale)),
       load(parts.credentials, "Credentials", "/credentials", (it) => sections.credentials(context, it.credentials)),
     ]);

@@ -220,13 +220,33 @@ export function form({ body, action, submit, isDestructive }, cancel) {
     try {
       await submit();
     } catch (cause) {
-      error.textContent = messageOf(cause);
+      place(error, messageOf(cause), made);
       error.hidden = false;
       error.scrollIntoView({ block: "nearest" });
     }
     send.removeAttribute("aria-disabled");
   });
   return made;
+}
+
+/**
+ * Shows an error below the field of the parameter that it names, with that field's label, or else above the form's buttons.
+ * @param {HTMLElement} error
+ * @param {string} message
+ * @param {HTMLElement} parent The form.
+ */
+function place(error, message, parent) {
+  const [path, name, index] = /parameters\.(\w+)(?:\[(\d+)\])?/.exec(message) ?? [];
+  const named = path ? parent.querySelector(`[data-parameter="${name}"]`) : null;
+  if (!(path && named instanceof HTMLElement)) {
+    error.textContent = message;
+    parent.lastElementChild?.before(error);
+    return;
+  }
+  const entry = index === undefined ? "" : `, entry ${Number(index) + 1}`;
+  error.textContent = message.replace(path, () => `${named.dataset["label"]}${entry}`);
+  named.closest("details")?.setAttribute("open", "");
+  named.after(error);
 }
 
 /**

@@ -55,6 +55,7 @@ export function parameterFields(schema, { current = {}, omitted = [], sizes, cla
       const control = own && make({ name, label, schema: own, value: current[name] ?? own.default, sizes, claims });
       return own && control ? [{ name, schema: own, initial: JSON.stringify(control.read()), ...control }] : [];
     });
+    for (const { name, node } of fields) Object.assign(node.dataset, { parameter: name, label: labelOf(name) });
     const content = h("div", { class: "stack" }, ...fields.map((it) => it.node));
     return { fields, node: title ? h("details", { class: "group" }, h("summary", {}, title), content) : content };
   });

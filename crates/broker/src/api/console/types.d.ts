@@ -61,9 +61,10 @@ export interface ResourceUsage { cpus: number; cpu_percent: number; memory_bytes
 export interface Applications {
   urls: string[];
   ports: { service: string; address: string }[];
-  unready: { kind: string; namespace: string; name: string; ready: number; wanted: number; pod: string | null; reason: string | null; events: string[] }[];
-  volumes: { claim: string; used_bytes: number; capacity_bytes: number }[];
+  unready: { kind: string; namespace: string; name: string; ready: number; wanted: number; pod: string | null; reason: string | null; events: string[]; command: string }[];
+  volumes: { claim: string; used_bytes: number; capacity_bytes: number; space_percent?: number }[];
   truncated: boolean;
+  as_of?: string;
 }
 export interface LoggedRequest { time: string; client: string; method: string; host: string; path: string; status: number; reason: string | null; explanation: string | null }
 export interface AccessLog { requests: LoggedRequest[]; partial: boolean; hosts: { host: string; requests: number; client_errors: number; server_errors: number }[] }

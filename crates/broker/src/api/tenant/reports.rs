@@ -10,7 +10,7 @@ use tenant_api::{self as wire, State};
 
 use crate::api::catalog;
 use crate::api::response::describe_in;
-use crate::decisions::gate;
+use crate::decisions::{applications, gate};
 use crate::driver::{ReleaseFeatures, RestorePoint};
 use crate::fleet::{self, Condition, notices};
 use crate::model::clock::{Millis, rfc3339_seconds};
@@ -152,7 +152,8 @@ pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
             .map(|it| operation(cluster, it))
             .collect(),
         undelete_seconds: at.config.backups.undelete_within.as_secs(),
-        applications: health.and_then(|it| it.applications.clone()),
+        applications: health
+            .and_then(|it| it.applications.as_ref().map(applications::with_commands)),
     }
 }
 
