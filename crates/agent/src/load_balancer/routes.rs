@@ -17,8 +17,11 @@ use super::services::{self, Published, Service, Wish, WorkerAddresses};
 use super::{Settings, TOKEN};
 use crate::component::{Authority, Shared};
 use crate::kube_api::ObjectList;
-use crate::layout;
 use crate::tcp_relay::{DOMAIN, Destination};
+use crate::{layout, sha256};
+
+/// The most endpoints of one route. Every router checks each of them, and any worker's relay reaches every pod.
+pub(super) const MAX_RELAYS: usize = 16;
 
 pub(super) struct Edge {
     pub settings: Settings,
@@ -108,7 +111,7 @@ impl Edge {
                     // A worker whose address is unknown has not left, so the route keeps its endpoints.
                     relays = endpoints(&zones, zone, &endpoint_addresses(current));
                 }
-                let spec = route(wish, *own, relays, &ca);
+                let spec = route(wish, *own, choose_relays(relays, &host), &ca);
                 let outcome = if !taken.insert(host.clone()) {
                     Err(format!("an older Service has {host}"))
                 } else if spec.endpoints.is_empty() {
@@ -326,6 +329,15 @@ fn endpoints(zones: &[Zone], pattern: &str, nodes: &BTreeSet<IpAddr>) -> Vec<Soc
         .iter()
         .filter(|node| ranges.iter().any(|it| it.contains(**node)));
     leased.map(|it| SocketAddr::new(*it, TCP_RELAY)).collect()
+}
+
+/// Chooses a route's relays by rendezvous hashing: routes get different workers, and a worker that joins or leaves changes at
+/// most one relay of each.
+pub(super) fn choose_relays(mut relays: Vec<SocketAddr>, route: &str) -> Vec<SocketAddr> {
+    relays.sort_by_cached_key(|relay| sha256::of(format!("{route} {relay}")));
+    relays.truncate(MAX_RELAYS);
+    relays.sort();
+    relays
 }
 
 fn route(wish: &Wish, port: u16, endpoints: Vec<SocketAddr>, ca: &str) -> RouteSpec {

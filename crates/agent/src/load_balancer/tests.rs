@@ -107,3 +107,18 @@ fn a_node_without_a_readable_address_is_not_taken_for_a_removed_one() {
     let workers = WorkerAddresses::of(&listed(&[cordoned, node]));
     assert!(workers.is_complete && workers.known == addresses);
 }
+
+#[test]
+fn a_route_has_a_bounded_and_stable_choice_of_relays() {
+    use super::routes::{MAX_RELAYS, choose_relays};
+    let relay = |number| std::net::SocketAddr::from(([10, 0, 7, number], 1));
+    let chosen = |workers, route| choose_relays((0..workers).map(relay).collect(), route);
+    for workers in 1..=100 {
+        let before = chosen(workers - 1, ":20000");
+        let after = chosen(workers, ":20000");
+        assert_eq!(after.len(), MAX_RELAYS.min(workers.into()));
+        assert!(after.is_sorted());
+        assert!(after.iter().filter(|it| !before.contains(it)).count() <= 1);
+    }
+    assert_ne!(chosen(100, ":20000"), chosen(100, ":20001"));
+}

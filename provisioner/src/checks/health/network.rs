@@ -1,4 +1,4 @@
-//! Whether every host reaches pods on every other worker. It pings the cluster's own DNS and ingress pods and creates nothing.
+//! Whether every host reaches pods on other workers. It pings the cluster's own DNS and ingress pods and creates nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,6 +21,8 @@ use crate::model::untrusted;
 const SETTLE: Duration = Duration::from_secs(20);
 /// A worker counts as reached if one of its pods answers: the API may list pods that are gone.
 const PODS_PER_WORKER: usize = 4;
+/// How many workers one host pings, so that the check's work grows linearly with the cluster.
+const WORKERS_PER_HOST: usize = 8;
 
 /// A path between two hosts that loses packets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +53,7 @@ pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
     let mut targets = targets(&listed, &site.spec.networks.pods);
     targets.retain(|worker, _| hosts.iter().any(|it| it == worker));
     let results = site.on_all(&hosts, |host| {
-        let others = targets.iter().filter(|(worker, _)| **worker != host);
+        let others = neighbours(&targets, host);
         let addresses = others.clone().flat_map(|(_, pods)| pods).copied().collect();
         let Answer::Reached(reached) = site.call(host, Request::Ping(addresses))? else {
             bail!("it did not report the result");
@@ -132,6 +134,16 @@ fn targets<'a>(listed: &'a [Pod], network: &IpRange) -> BTreeMap<&'a str, Vec<Ip
     targets
 }
 
+/// The workers whose names follow the host's, in a ring. Every worker is therefore pinged by as many others as it pings.
+fn neighbours<'a, Pods>(
+    targets: &'a BTreeMap<&'a str, Pods>,
+    host: &'a str,
+) -> impl Iterator<Item = (&'a &'a str, &'a Pods)> + Clone {
+    let following = targets.iter().filter(move |(worker, _)| **worker > host);
+    let preceding = targets.iter().filter(move |(worker, _)| **worker < host);
+    following.chain(preceding).take(WORKERS_PER_HOST)
+}
+
 /// The likely cause of each kind of loss, and what to do.
 #[must_use]
 pub(crate) fn explain(spec: &ClusterSpec, broken: &[Broken]) -> Vec<String> {
@@ -192,6 +204,26 @@ mod tests {
         });
         let expected = [("w1", vec![Ipv4Addr::new(10, 244, 1, 2)])];
         assert_eq!(targets(&listed, &spec("").networks.pods), expected.into());
+    }
+
+    #[test]
+    fn every_worker_is_pinged_by_eight_others_or_by_all() {
+        for workers in [1, 2, 5, 9, 10, 100] {
+            let names = Vec::from_iter((0..workers).map(|number| format!("worker-{number}")));
+            let targets = BTreeMap::from_iter(names.iter().map(|name| (name.as_str(), ())));
+            let mut senders = BTreeMap::from_iter(names.iter().map(|name| (name.as_str(), 0)));
+            for host in &names {
+                for (worker, ()) in neighbours(&targets, host) {
+                    assert_ne!(worker, host);
+                    *senders.get_mut(worker).unwrap() += 1;
+                }
+            }
+            let expected = WORKERS_PER_HOST.min(workers - 1);
+            assert!(
+                senders.values().all(|count| *count == expected),
+                "{senders:?}"
+            );
+        }
     }
 
     #[test]

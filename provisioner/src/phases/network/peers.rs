@@ -3,7 +3,7 @@
 //! flanneld writes its lease only at startup and once a day, and misses changes to other leases when etcd was compacted while it
 //! was disconnected. That happens after a restore, and when a host is replaced or gets another address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use agent::call::Call;
 use serde_json::Value;
@@ -26,13 +26,17 @@ pub(crate) fn questions() -> BTreeMap<String, Call> {
 
 /// The hosts to restart, in order and with reasons.
 pub(super) fn outdated<'a>(hosts: &[Seen<'a>], leases: &[Lease]) -> Vec<(&'a str, String)> {
-    let lease = |seen: &Seen<'_>| {
+    let current = hosts.iter().filter_map(|seen| {
         let address = seen.host.address;
         let mac = mac_address(address);
-        leases
-            .iter()
-            .find(|it| it.address == address && it.mac == mac)
-    };
+        let mut leases = leases.iter();
+        Some((
+            address,
+            leases.find(|it| it.address == address && it.mac == mac)?,
+        ))
+    });
+    let current = BTreeMap::from_iter(current);
+    let lease = |seen: &Seen<'_>| current.get(&seen.host.address).copied();
     let (announced, missing): (Vec<&Seen<'a>>, Vec<&Seen<'a>>) =
         hosts.iter().partition(|it| lease(it).is_some());
     let own = "its lease in etcd is missing or out of date";
@@ -43,9 +47,17 @@ pub(super) fn outdated<'a>(hosts: &[Seen<'a>], leases: &[Lease]) -> Vec<(&'a str
     for seen in &announced {
         let table = seen.facts.answer(QUESTION);
         let table = table.and_then(|it| serde_json::from_str::<Vec<Value>>(it).ok());
+        let entries = table.as_ref().map(|table| {
+            let entries = table.iter();
+            BTreeSet::from_iter(
+                entries.map(|entry| (entry["dst"].as_str(), entry["lladdr"].as_str())),
+            )
+        });
         let knows = |lease: &Lease| {
-            let is_entry = |it: &Value| it["dst"] == *lease.gateway && it["lladdr"] == *lease.mac;
-            table.as_ref().is_none_or(|it| it.iter().any(is_entry))
+            let entry = (Some(&*lease.gateway), Some(&*lease.mac));
+            entries
+                .as_ref()
+                .is_none_or(|entries| entries.contains(&entry))
         };
         // Leases that are about to be rewritten count too: this flanneld may be too stuck to notice.
         let mut others = hosts.iter().filter(|it| it.host.name != seen.host.name);
