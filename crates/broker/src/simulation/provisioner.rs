@@ -275,6 +275,8 @@ impl Simulated<'_> {
         world.check_removal(self, &machine, drains);
         let machine = world.machine_mut(slot);
         (machine.is_node, machine.volumes) = (false, Vec::new());
+        // Only a dead worker is kept for its newer data. One that has returned is reset after its drain.
+        machine.rolled_back.take_if(|_| drains);
         Ok(())
     }
 }
