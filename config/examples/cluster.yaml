@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=../schemas/cluster.json
 # The clustered plan, with three masters and two workers.
 name: acme-7
-plan: clustered           # 1 to 3 masters (two only while scaling), 1 to 5 workers
+plan: clustered           # 1, 3 or 5 masters, 1 to 100 workers
 version: "1.37.3"
 allow_cgroup_v1: false    # from 1.35 on, workers need cgroup v2 unless this is true
 

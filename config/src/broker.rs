@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use login::OidcLogin;
-pub use plans::{PlansFile, Release, Service, ServicePlan};
+pub use plans::{PlansFile, Release, Service, ServicePlan, check_pod_network};
 pub use template::{Template, parse_settings};
 pub use window::Window;
 

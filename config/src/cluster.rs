@@ -38,6 +38,7 @@ use crate::net::{HostName, IpRange};
 use crate::plans::{Plan, Size};
 use crate::reader;
 use crate::roles::Role;
+use crate::topology;
 
 /// The most entries in `domains`: a tenant's weekly ACME budget by default.
 pub const MAX_DOMAINS: usize = 20;
@@ -57,6 +58,10 @@ pub struct ClusterSpec {
     pub masters: Vec<Host>,
     /// Workers; none with the `single` plan.
     pub workers: Vec<Host>,
+    /// The failure domains of the hosts that name one, by the host's name.
+    pub host_zones: BTreeMap<String, String>,
+    /// The region of all hosts.
+    pub region: Option<String>,
     /// The cluster's own networks.
     pub networks: Networks,
     /// Names inside and outside.
@@ -248,6 +253,31 @@ impl ClusterSpec {
                 format!("requires Kubernetes 1.{since} or newer: upgrade first"),
             )
         })
+    }
+
+    /// The standard topology labels that a host's Node should have.
+    #[must_use]
+    pub fn topology_labels(&self, host: &str) -> BTreeMap<&'static str, String> {
+        let labels = [
+            (topology::ZONE_LABEL, self.host_zones.get(host)),
+            (topology::REGION_LABEL, self.region.as_ref()),
+        ];
+        let labels = labels.into_iter();
+        labels
+            .filter_map(|(label, value)| Some((label, value?.clone())))
+            .collect()
+    }
+
+    /// A warning if the loss of one zone would cost etcd its quorum.
+    #[must_use]
+    pub fn quorum_warning(&self) -> Option<String> {
+        let zone_of = |master: &Host| self.host_zones.get(&master.name).map(String::as_str);
+        let members = Vec::from_iter(self.masters.iter().map(zone_of));
+        let (zone, count) = topology::zone_with_quorum(&members)?;
+        Some(format!(
+            "the zone {zone} has {count} of the {} etcd members, so etcd stops if that zone fails: spread their hosts over three zones",
+            members.len()
+        ))
     }
 
     /// Every host with its role, masters first.

@@ -18,6 +18,7 @@ pub mod error;
 pub mod guard;
 pub mod limits;
 pub mod net;
+pub mod openstack;
 pub mod phrases;
 pub mod plans;
 pub mod platform;
@@ -31,6 +32,7 @@ pub mod route;
 pub mod router;
 pub mod schema;
 pub mod secret;
+pub mod topology;
 pub mod yaml;
 
 use std::path::Path;
@@ -54,6 +56,7 @@ pub fn fuzz_parse(text: &str) {
     let _ = broker::BrokerConfig::parse(text, file).map_err(report);
     let _ = broker::PlansFile::parse(text, file).map_err(report);
     let _ = pool::PoolFile::parse(text, file).map_err(report);
+    let _ = openstack::OpenStackFile::parse(text, file).map_err(report);
     let _ = platform::PlatformSpec::parse(text, file).map_err(report);
     let _ = broker::Window::parse(text);
     match route::RouteFile::parse(text, file) {

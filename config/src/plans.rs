@@ -32,13 +32,13 @@ impl Plan {
         }
     }
 
-    /// How many masters the plan allows. Two are allowed for the time between one and three:
-    /// they survive the loss of neither.
+    /// How many masters the plan allows. Two and four are allowed for the time between the odd
+    /// numbers: they survive no more losses than one and three.
     #[must_use]
     pub fn masters(self) -> RangeInclusive<usize> {
         match self {
             Self::Single => 1..=1,
-            Self::Clustered => 1..=3,
+            Self::Clustered => 1..=5,
         }
     }
 
@@ -47,7 +47,7 @@ impl Plan {
     pub fn workers(self) -> RangeInclusive<usize> {
         match self {
             Self::Single => 0..=0,
-            Self::Clustered => 1..=5,
+            Self::Clustered => 1..=100,
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::error::{ConfigErrors, InvalidValue};
 use crate::guard::DenySources;
 use crate::net::IpRange;
 use crate::net::kinds::{host_name, ip_range, label};
+use crate::openstack::OpenStackFile;
 use crate::plans::Plan;
 use crate::pool::PoolFile;
 use crate::ports;
@@ -52,7 +53,9 @@ pub struct PlatformSpec {
     pub catalog: Section<PlansFile>,
     /// `pool.yaml`.
     pub pool: Option<Section<PoolFile>>,
-    /// The host provider, if there is no pool.
+    /// `openstack.yaml`.
+    pub openstack: Option<Section<OpenStackFile>>,
+    /// The host provider, if it is not a built-in one.
     pub provider: Option<Section<Program>>,
     /// The users of the broker.
     pub accounts: Vec<Account>,
@@ -90,11 +93,22 @@ impl PlatformSpec {
         reader::read(text, file)
     }
 
+    /// Whether it uses OpenStack, zones or large plans, which the brokers of 0.2.0 reject.
+    #[must_use]
+    pub fn needs_current_host_provider(&self) -> bool {
+        let mut pool = self.pool.iter().flat_map(|pool| &pool.value.hosts);
+        let mut plans = self.catalog.value.plans.iter();
+        self.openstack.is_some()
+            || pool.any(|host| host.zone.is_some())
+            || plans.any(|plan| plan.masters > 3 || plan.max_workers > 5)
+    }
+
     /// The operator's files that the edge hosts need.
     pub fn uploads(&self) -> impl Iterator<Item = &Upload> {
         let optional = [
             self.acme.as_ref().map(|it| &it.uploads),
             self.pool.as_ref().map(|it| &it.uploads),
+            self.openstack.as_ref().map(|it| &it.uploads),
             self.backups.as_ref().map(|it| &it.uploads),
             self.provider.as_ref().map(|it| &it.uploads),
         ];
@@ -160,6 +174,11 @@ impl Mapping for PlatformSpec {
             PathKind::FileOrDirectory,
         );
         let pool = f.optional("pool", "The fields of pool.yaml. Without `ssh.key`, the broker's own key is installed on the hosts.", SectionKind::<PoolFile>::new("broker", json!({"state": "/", "store": "embedded"})));
+        let openstack = f.optional(
+            "openstack",
+            "The fields of openstack.yaml, in place of `pool`. The platform's zone is its `owner`.",
+            SectionKind::<OpenStackFile>::new("broker", json!({"owner": dns["zone"]})),
+        );
         let provider = f.optional(
             "provider",
             "`provider` of broker.yaml, in place of `pool`.",
@@ -241,12 +260,15 @@ impl Mapping for PlatformSpec {
                 }
             }
         }
-        if let (Some(pool), Some(provider)) = (&pool, &provider)
-            && pool.is_some() == provider.is_some()
+        if let (Some(pool), Some(openstack), Some(provider)) = (&pool, &openstack, &provider)
+            && usize::from(pool.is_some())
+                + usize::from(openstack.is_some())
+                + usize::from(provider.is_some())
+                != 1
         {
             f.refuse(
                 "pool",
-                InvalidValue::new("exactly one of `pool` and `provider` is required"),
+                InvalidValue::new("exactly one of `pool`, `openstack` and `provider` is required"),
             );
         }
         if let (Some(acme), Some(router), Some(served)) = (&acme, &router, &served)
@@ -286,14 +308,26 @@ impl Mapping for PlatformSpec {
         });
         let complete =
             |hosts: Vec<ReadHost>| Vec::from_iter(hosts.into_iter().map(|it| it.with(&ssh)));
-        let routers = complete(edge?);
-        let masters = internal?.map_or_else(|| routers.clone(), complete);
+        let (edge, internal) = (edge?, internal?);
+        let host_zones = edge
+            .iter()
+            .chain(internal.iter().flatten())
+            .filter_map(|host| Some((host.name.value.clone(), host.zone.clone()?)))
+            .collect();
+        let etcd_field = if internal.is_some() {
+            "internal"
+        } else {
+            "edge"
+        };
+        let routers = complete(edge);
+        let masters = internal.map_or_else(|| routers.clone(), complete);
         let mut workers = routers.clone();
         workers.retain(|host| masters.iter().all(|it| it.name != host.name));
         let mut edge = ClusterSpec {
             plan: Plan::Clustered,
             masters,
             workers,
+            host_zones,
             routers: Vec::new(),
             firewall: firewall?,
             maintenance: maintenance?,
@@ -302,6 +336,9 @@ impl Mapping for PlatformSpec {
                 .ok()?
         };
         edge.networks.wireguard = Some(false);
+        if let Some(warning) = edge.quorum_warning() {
+            f.warn(etcd_field, InvalidValue::new(warning));
+        }
         Firewall::check(f, &edge);
         for reason in Firewall::ssh_conflicts(&edge) {
             f.refuse("firewall", reason);
@@ -317,6 +354,7 @@ impl Mapping for PlatformSpec {
             broker: broker?,
             catalog,
             pool: pool?,
+            openstack: openstack?,
             provider: provider?,
             accounts: values(accounts?),
             registry_from: registry_from?,

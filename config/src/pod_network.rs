@@ -2,6 +2,11 @@
 
 use std::net::IpAddr;
 
+use crate::net::IpRange;
+
+/// The pod CIDR of a cluster whose file names none.
+pub const DEFAULT_RANGE: &str = "10.244.0.0/16";
+
 /// The bridge of a worker's pods.
 pub const BRIDGE: &str = "cni0";
 
@@ -17,4 +22,13 @@ pub fn mac_address(address: IpAddr) -> String {
     };
     // Unicast, locally administered.
     format!("02:67:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+}
+
+/// How many hosts get a subnet of this pod CIDR. Each has a /24, and flannel leaves out the first.
+#[must_use]
+pub fn max_hosts(pods: &IpRange) -> usize {
+    if pods.base().is_ipv6() {
+        return usize::MAX;
+    }
+    (1 << 24_u8.saturating_sub(pods.prefix())) - 1
 }

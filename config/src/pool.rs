@@ -13,6 +13,7 @@ use crate::plans::Size;
 use crate::reader::kinds::{PathKind, list, mapping, placed, refuse_twice, text};
 use crate::reader::{self, Fields, Mapping, declare_mapping};
 use crate::router::{RegistryStore, StoreKind, StoreUser};
+use crate::topology;
 
 /// Everything in `pool.yaml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ declare_mapping! {
         pub address: IpAddr = required(ip_address()),
         /// The host's size.
         pub size: Size = defaulted(Size::kind(), json!("small")),
+        /// The host's failure domain, such as its rack or its hypervisor. A cluster's hosts are spread over the zones.
+        pub zone: Option<String> = optional(topology::name()),
         /// SSH settings for this host.
         pub ssh: Ssh = defaulted(mapping::<Ssh>(), json!({})),
         /// The host's public SSH key, until `reimage` reports another. Default: the key in the broker's known_hosts.

@@ -69,6 +69,13 @@ pub fn all() -> Vec<(&'static str, Value)> {
             ),
         ),
         (
+            "openstack",
+            schema::<crate::openstack::OpenStackFile>(
+                "openstack.yaml",
+                "The OpenStack project in which `provisioner openstack` creates servers.",
+            ),
+        ),
+        (
             "platform",
             schema::<PlatformSpec>(
                 "platform.yaml",

@@ -284,3 +284,31 @@ fn a_total_quota_below_one_of_its_parts_gets_a_warning() {
         assert_eq!(notes.warnings.len(), count, "{backups}");
     }
 }
+
+#[test]
+fn a_plan_has_five_workers_unless_it_asks_for_more_and_its_pod_network_has_room() {
+    let parse = |fields: &str, pods: &str| {
+        let text = format!(
+            "releases: [{{kubernetes: 1.34.3, bundle: b}}]
+cluster: {{dns: {{zone: example.org}}, routers: [{{name: r, addresses: [192.0.2.1]}}], networks: {{pods: {pods}}},
+  registry: {{addresses: ['https://example.org'], credentials: {{token: t}}}}}}
+plans: [{{name: p, description: d, topology: clustered, {fields}}}]"
+        );
+        let plans = PlansFile::parse(&text, Path::new("plans.yaml"));
+        plans
+            .map(|plans| plans.plans[0].max_workers)
+            .map_err(|errors| errors.to_string())
+    };
+    assert_eq!(parse("masters: 5", "10.244.0.0/20"), Ok(5));
+    assert_eq!(parse("workers: 10", "10.244.0.0/20"), Ok(10));
+    assert_eq!(
+        parse("masters: 5, max_workers: 100", "10.244.0.0/17"),
+        Ok(100)
+    );
+    let refused = parse("workers: 11", "10.244.0.0/20").unwrap_err();
+    assert!(
+        refused.contains("has room for 13 hosts, not for 14"),
+        "{refused}"
+    );
+    assert!(parse("max_workers: 101", "10.244.0.0/16").is_err());
+}

@@ -66,9 +66,9 @@ fn plans_say_how_many_hosts_there_are() {
             .replace("workers:\nnetworks", "workers: []\nnetworks");
         ClusterSpec::parse(&text, Path::new("f.yaml"))
     };
-    for masters in 0..=4 {
-        for workers in 0..=6 {
-            let clustered = (1..=3).contains(&masters) && (1..=5).contains(&workers);
+    for masters in 0..=6 {
+        for workers in [0, 1, 2, 5, 6, 100, 101] {
+            let clustered = (1..=5).contains(&masters) && (1..=100).contains(&workers);
             assert_eq!(
                 file("clustered", masters, workers).is_ok(),
                 clustered,
@@ -82,9 +82,9 @@ fn plans_say_how_many_hosts_there_are() {
             );
         }
     }
-    let error = file("clustered", 4, 1).unwrap_err().to_string();
+    let error = file("clustered", 6, 1).unwrap_err().to_string();
     assert!(
-        error.contains("masters: the clustered plan requires 1 to 3, found 4"),
+        error.contains("masters: the clustered plan requires 1 to 5, found 6"),
         "{error}"
     );
 }

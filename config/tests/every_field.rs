@@ -94,6 +94,7 @@ fn fields(is_wanted: impl Fn(&Value) -> bool) -> Vec<Field> {
             "broker" => read::<BrokerConfig>,
             "plans" => read::<PlansFile>,
             "pool" => read::<PoolFile>,
+            "openstack" => read::<config::openstack::OpenStackFile>,
             "platform" => read::<PlatformSpec>,
             _ => panic!("no parser for {kind}"),
         };

@@ -29,6 +29,7 @@ fn place(kind: &str) -> &'static str {
         "plans" => "plans.yaml",
         "platform" => "platform.yaml",
         "pool" => "pool.yaml",
+        "openstack" => "openstack.yaml",
         "cluster" => "cluster.yaml",
         "nodeguard" => "nodeguard.yaml",
         "peers" => "peers.d/*.yaml",

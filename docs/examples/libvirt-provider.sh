@@ -1,6 +1,6 @@
 #!/bin/sh
 # A host provider for libvirt: one virtual machine per key. docs/operator/broker/host-providers.md explains the setup.
-# Run it as root on the hypervisor. It needs virsh, qemu-img, xorriso, jq, flock, ssh and ssh-keygen.
+# Run it as root on the hypervisor. It needs virsh, qemu-img, xorriso, jq and flock.
 set -eu
 umask 077
 
@@ -11,8 +11,6 @@ umask 077
 : "${DISK_SIZE:=40G}"
 # `qemu` emulates the CPU, which is too slow for anything but tests.
 : "${DOMAIN_TYPE:=kvm}"
-# The private key's path on the broker's machine, and its public key on this one.
-: "${SSH_KEY:=/etc/gatehouse/secrets/ssh-key}" "${PUBLIC_KEY:=$SSH_KEY.pub}"
 # A bridge to a /24 that the routers and the broker can reach. PREFIX.FIRST to PREFIX.LAST are for this script alone.
 : "${BRIDGE:=br0}" "${PREFIX:=10.0.7}" "${FIRST:=10}" "${LAST:=250}"
 : "${GATEWAY:=$PREFIX.1}" "${NAME_SERVER:=$GATEWAY}"
@@ -80,23 +78,15 @@ reserve_address() {
     sync "$DIRECTORY"
 }
 
-# A new disk, and a cloud-init NoCloud seed with a new host key.
+# A new disk, and a cloud-init NoCloud seed with the broker's user data.
 create_files() {
     rm -rf "$home"
     mkdir -m 711 "$home"
     qemu-img create -q -f qcow2 -F qcow2 -b "$IMAGE" "$home/disk.qcow2" "$DISK_SIZE"
-    ssh-keygen -q -t ed25519 -N '' -C '' -f "$home/host-key"
-    # For this script's own logins, so that the broker's private key stays with the broker.
-    ssh-keygen -q -t ed25519 -N '' -C '' -f "$home/login-key"
-    echo "$address $(cat "$home/host-key.pub")" >"$home/known_hosts"
+    printf '%s' "$request" | jq -er .user_data >"$home/user-data" || fail 'the request has no user_data: give the broker an SSH key'
+    # A repeated request has another key, so this one is kept for the response.
+    printf '%s' "$request" | jq -er .host_key >"$home/host-key.pub"
     echo "{instance-id: $uuid, local-hostname: $key}" >"$home/meta-data"
-    echo '#cloud-config' >"$home/user-data"
-    jq -n --rawfile broker "$PUBLIC_KEY" --rawfile login "$home/login-key.pub" \
-        --rawfile private "$home/host-key" --rawfile public "$home/host-key.pub" '{
-        ssh_authorized_keys: [$broker, $login | rtrimstr("\n")],
-        ssh_keys: {ed25519_private: $private, ed25519_public: $public},
-        manage_etc_hosts: "localhost"
-    }' >>"$home/user-data"
     cat >"$home/network-config" <<END
 version: 2
 ethernets:
@@ -142,23 +132,10 @@ END
     virsh -q define --validate "$home/domain.xml" >&2
 }
 
-# Starts the machine, and waits for SSH and for cloud-init.
+# The broker waits for SSH and for cloud-init.
 boot() {
     virsh -q autostart "$domain" >&2
     is_listed || virsh -q start "$domain" >&2
-    # Releases the lock: other machines can boot meanwhile.
-    exec 9>&-
-    for _ in $(seq 60); do
-        status=0
-        ssh -n -i "$home/login-key" -o BatchMode=yes -o ConnectTimeout=5 -o StrictHostKeyChecking=yes \
-            -o UserKnownHostsFile="$home/known_hosts" "debian@$address" sudo cloud-init status --wait >&2 || status=$?
-        case $status in
-            0 | 2) return 0 ;; # 2: cloud-init finished with warnings
-            255) sleep 5 ;;
-            *) fail "cloud-init failed on $domain: see $home/console.log" ;;
-        esac
-    done
-    fail "$domain does not accept SSH connections: see $home/console.log"
 }
 
 acquire() {
@@ -172,8 +149,8 @@ acquire() {
         define
     fi
     boot
-    jq -n --arg id "$domain" --arg address "$address" --arg key "$SSH_KEY" --arg host_key "$(cut -d ' ' -f 1,2 "$home/host-key.pub")" \
-        '{$id, $address, ssh: {user: "debian", $key}, $host_key}'
+    jq -n --arg id "$domain" --arg address "$address" --arg host_key "$(cat "$home/host-key.pub")" \
+        '{$id, $address, $host_key, cloud_init: true}'
 }
 
 list() {

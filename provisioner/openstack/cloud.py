@@ -127,7 +127,7 @@ class Cloud:
             token = str(self._session.get_token())
             self.project = self._session.get_project_id()
         except (exceptions.SSLError, OSError) as error:
-            raise Failure(f"the TLS connection to Keystone failed ({error}): make this machine trust the CA of its certificate") from None
+            raise Failure(f"the TLS connection to Keystone failed ({error}): name the CA of its certificate in the field `ca`") from None
         except exceptions.ClientException as error:
             status = getattr(error, "http_status", 0)
             if status not in (400, 401, 403, 404):

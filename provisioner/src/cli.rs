@@ -13,6 +13,7 @@ mod init;
 mod kubeconfig;
 mod lock;
 mod maintain;
+mod openstack;
 mod plan;
 mod platform;
 mod pool;
@@ -95,6 +96,11 @@ enum Command {
     /// The broker calls acquire, list, resize and release, with a JSON request on standard input. A released host is
     /// leased again only after it has been reinstalled.
     Pool(pool::PoolArgs),
+    /// Create the servers of the broker's clusters in an OpenStack project
+    ///
+    /// The broker calls acquire, list, resize and release, with a JSON request on standard input. This machine needs the
+    /// package python3-openstacksdk.
+    Openstack(openstack::OpenStackArgs),
     /// Create and verify bundles of the binaries and images to install
     Bundle(bundle::BundleArgs),
     /// Write a commented cluster.yaml
@@ -276,6 +282,7 @@ fn execute(command: Command, scope: Scope<'_>) -> anyhow::Result<u8> {
         }),
         Command::Serve(args) => serve::run(&args),
         Command::Pool(args) => pool::run(&args),
+        Command::Openstack(args) => openstack::run(&args),
         Command::Lock(args) => lock::run(&args, scope),
         Command::Maintain(args) => maintain::run(&args, scope),
         Command::Platform(args) => platform::run(&args),

@@ -21,7 +21,7 @@ pub(crate) use self::setbacks::Setbacks;
 use crate::host::environment::Event;
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
-use crate::model::plan::{Action, Change, Plan, Step, names};
+use crate::model::plan::{Action, Change, Phase, Plan, Step, names};
 use crate::model::target::Remedy;
 use crate::phases::{
     addons, etcd, guard, ingress, maintenance, nodes, packages, platform, registry, removal, sizes,
@@ -31,6 +31,8 @@ use crate::planning::survey::enrolment::prepare_pool_host;
 
 /// How long a component may take to work after its start.
 const START_SECONDS: u64 = 120;
+/// How many hosts receive the bundle, or join as workers, at the same time. They share the provisioner's line and the API servers.
+const MAX_PARALLEL_INSTALLS: usize = 20;
 
 /// Does all steps in their order; those that may, on all hosts at once. Failures that [`Setbacks`] tolerates are noted there and
 /// in [`Site::skipped`].
@@ -113,11 +115,19 @@ impl Round<'_> {
             steps.entry(step.host.clone()).or_default().push(step);
         }
         let hosts: Vec<String> = steps.keys().cloned().collect();
-        let failures = self.site.on_all(&hosts, |host| {
-            let mut steps = steps[host].iter();
-            steps.find_map(|step| Some((*step, self.run_step(step).err()?)))
+        // In other phases, a host's step may wait for those of the other hosts.
+        let is_independent = |step: &&Step| matches!(step.phase_id, Phase::Bundle | Phase::Workers);
+        let at_once = match steps.values().flatten().all(is_independent) {
+            true => MAX_PARALLEL_INSTALLS,
+            false => hosts.len(),
+        };
+        let failures = hosts.chunks(at_once).flat_map(|hosts| {
+            self.site.on_all(hosts, |host| {
+                let mut steps = steps[host].iter();
+                steps.find_map(|step| Some((*step, self.run_step(step).err()?)))
+            })
         });
-        failures.into_iter().flatten().collect()
+        failures.flatten().collect()
     }
 
     fn run_step(&self, step: &Step) -> Result<(), Error> {

@@ -15,7 +15,8 @@ linking::capabilities!(
     IngressGuard,
     SecretsSerial,
     LoginOptions,
-    BrokerTokens
+    BrokerTokens,
+    HostZones
 );
 
 fn main() -> ExitCode {

@@ -2,6 +2,7 @@
 
 mod applications;
 mod causes;
+mod first_boot;
 mod report;
 mod session;
 mod ssh_config;
@@ -17,6 +18,7 @@ use broker::driver::{
     BackupReport, BackupRules, Context, Credentials, Driver, ReleaseFeatures, Report, RestorePoint,
     Target, VolumeChange,
 };
+use broker::hosts::first_boot::FirstBoot;
 use broker::hosts::pool::Pool;
 use broker::model::access_log::{LogQuery, RouterLog};
 use broker::model::clock::Millis;
@@ -35,6 +37,7 @@ use deletion::{Expiry, Reason};
 use linking::capability::Capability;
 use registry_client::Proof;
 
+pub(crate) use self::first_boot::CloudInit;
 use self::session::Session;
 pub(crate) use self::workspace::Workspace;
 use crate::host::edge::Edge;
@@ -58,6 +61,7 @@ pub(crate) struct Provisioner {
     registry: Option<Registry>,
     /// The pool file, if the provider is the built-in pool.
     pool: Option<PathBuf>,
+    cloud_init: CloudInit,
 }
 
 impl Provisioner {
@@ -72,6 +76,7 @@ impl Provisioner {
                 .ok()
                 .and_then(|it| it.registry),
             pool,
+            cloud_init: CloudInit::new(service.config.ssh_config.clone(), &service.config.state),
         })
     }
 
@@ -156,6 +161,11 @@ impl Driver for Provisioner {
         let edge = self.registry.as_ref().and_then(|it| Edge::new(it).ok());
         let answers = edge.map(|it| it.ask_each(async |client| client.traffic().await.ok()));
         answers.into_iter().flatten().map(report::reading).collect()
+    }
+
+    /// The pool's hosts exist already, and get their user data when they are reimaged.
+    fn first_boot(&self) -> Option<&dyn FirstBoot> {
+        self.pool.is_none().then_some(&self.cloud_init)
     }
 
     fn pool(&self) -> Option<PoolState> {

@@ -80,7 +80,7 @@ subject() {
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge etcd hosts parts kubernetes' crates='deletion sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
-        broker) needs='edge etcd glewlwyd' crates='tenant-api broker client' binaries='provisioner provisioner-agent gatehouse' ;;
+        broker) needs='edge etcd glewlwyd sshd' crates='tenant-api broker client' binaries='provisioner provisioner-agent gatehouse' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner provisioner-agent gatehouse' ;;

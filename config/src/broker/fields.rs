@@ -289,7 +289,7 @@ declare_mapping! {
     pub struct Maintenance {
         /// Interval between health checks of a cluster. An unhealthy one is checked at least once a minute.
         pub check_every: Duration = defaulted(duration().usually(30 * SECOND, 4 * HOUR), json!("5m")),
-        /// How long a worker, or one master of three, must be down before it is replaced; 0 for never.
+        /// How long a worker, or a minority of the masters, must be down before it is replaced; 0 for never.
         pub replace_after: Duration = defaulted(duration().usually(MINUTE, DAY).or_zero(), json!("10m")),
         /// How long a dead worker is kept, with its newer data, after its volumes were restored from a backup; 0 to release it at once.
         pub keep_replaced_for: Duration = defaulted(up_to_a_year().usually(HOUR, 31 * DAY), json!("3d")),

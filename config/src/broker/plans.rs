@@ -10,13 +10,18 @@ use serde_json::json;
 use super::template::{Template, TemplateKind};
 use crate::cluster::Version;
 use crate::error::{ConfigErrors, InvalidValue};
+use crate::net::IpRange;
 use crate::net::kinds::{duration, label};
 use crate::plans::{Plan, Size};
+use crate::pod_network;
 use crate::reader::kinds::{
     Boolean, PathKind, Text, integer, list, mapping, number_choice, placed, refuse_twice, text,
     values,
 };
 use crate::reader::{self, Fields, Mapping, declare_mapping};
+
+/// `max_workers` of a plan that sets none.
+const DEFAULT_MAX_WORKERS: usize = 5;
 
 declare_mapping! {
     /// Everything in `plans.yaml`.
@@ -42,6 +47,12 @@ declare_mapping! {
         if let Some(plans) = &plans {
             refuse_twice(f, plans, "this plan's name", |it| it.name.clone());
             refuse_twice(f, plans, "this plan's ID", |it| it.id.clone());
+        }
+        for (plan, shared) in plans.iter().flatten().zip(cluster.iter().cycle()) {
+            let ServicePlan { masters, max_workers, .. } = plan.value;
+            if let Err(reason) = check_pod_network(shared, masters + max_workers) {
+                f.refuse_item(plan, reason.help("lower `max_workers`, or widen `cluster.networks.pods`"));
+            }
         }
     }
 }
@@ -125,6 +136,23 @@ impl PlansFile {
     pub fn plan(&self, id: &str) -> Option<&ServicePlan> {
         self.plans.iter().find(|it| it.id == id)
     }
+}
+
+/// Checks that the pod network of these settings has a subnet for each of a cluster's hosts, and for the spare of each role.
+///
+/// # Errors
+/// If it is too narrow.
+pub fn check_pod_network(settings: &Template, hosts: usize) -> Result<(), InvalidValue> {
+    const SPARES: usize = 2;
+    let written = settings.get("networks").and_then(|it| it["pods"].as_str());
+    let pods = IpRange::parse(written.unwrap_or(pod_network::DEFAULT_RANGE))?;
+    let room = pod_network::max_hosts(&pods).saturating_sub(SPARES);
+    if hosts <= room {
+        return Ok(());
+    }
+    Err(InvalidValue::new(format!(
+        "the pod network {pods} has room for {room} hosts, not for {hosts}"
+    )))
 }
 
 fn follows(before: &Release, release: &Release) -> Result<(), InvalidValue> {
@@ -225,8 +253,8 @@ impl Mapping for ServicePlan {
         );
         let masters = f.inherited(
             "masters",
-            "Number of masters of a clustered plan: 1 or 3.",
-            number_choice(&[(1, 1), (3, 3)]),
+            "Number of masters of a clustered plan: 1, 3 or 5.",
+            number_choice(&[(1, 1), (3, 3), (5, 5)]),
             &json!(3),
         );
         let most = *Plan::Clustered.workers().end();
@@ -238,9 +266,9 @@ impl Mapping for ServicePlan {
         );
         let max_workers = f.inherited(
             "max_workers",
-            "The most workers that a tenant may choose.",
+            "The most workers that a tenant may choose. If `workers` is higher than the default, that is the most.",
             integer(1..=most as u64),
-            &json!(most),
+            &json!(DEFAULT_MAX_WORKERS),
         );
         let master_size = f.inherited(
             "master_size",
@@ -280,8 +308,10 @@ impl Mapping for ServicePlan {
                 (1, 0, 0)
             }
             Plan::Clustered => {
-                let max_workers = max_workers.map_or(most, |it| it as usize);
-                let workers = workers.map_or(max_workers.min(2), |it| it as usize);
+                let workers = workers.map(|count| count as usize);
+                let default_limit = workers.unwrap_or(0).max(DEFAULT_MAX_WORKERS);
+                let max_workers = max_workers.map_or(default_limit, |it| it as usize);
+                let workers = workers.unwrap_or(max_workers.min(2));
                 if workers > max_workers {
                     f.refuse("workers", InvalidValue::new("is more than `max_workers`"));
                 }

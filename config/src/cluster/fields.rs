@@ -15,7 +15,7 @@ use serde_json::json;
 use self::dns::{refuse_foreign_domains, refuse_long_names};
 pub(crate) use self::hosts::ReadHost;
 use self::hosts::refuse_counts;
-use self::networks::{ReadNetworks, refuse_addresses_inside};
+use self::networks::{ReadNetworks, refuse_addresses_inside, refuse_too_many_hosts};
 use super::edge::RouterEntry;
 use super::ssh::SshDefaults;
 use super::{
@@ -35,14 +35,15 @@ use crate::reader::kinds::{
 };
 use crate::reader::{Fields, Mapping, declare_mapping};
 use crate::registrar::Credentials;
+use crate::topology;
 
 impl Mapping for ClusterSpec {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let name = f.required("name", "The cluster's name.", placed(label()));
         let plan = f.required(
             "plan",
-            "Topology. `single`: one host with both roles. `clustered`: 1 to 3 masters and 1 to \
-             5 workers.",
+            "Topology. `single`: one host with both roles. `clustered`: 1 to 5 masters and 1 to \
+             100 workers.",
             Plan::kind(),
         );
         let version = f.required(
@@ -52,15 +53,20 @@ impl Mapping for ClusterSpec {
         );
         let masters = f.required(
             "masters",
-            "The masters, 1 to 3. Use two only while scaling between one and three. With the \
+            "The masters, 1 to 5. Use two or four only while scaling. With the \
              single plan, the only host.",
             list(mapping::<ReadHost>()),
         );
         let workers = f.defaulted(
             "workers",
-            "The workers, 1 to 5. Must be empty with the single plan.",
+            "The workers, 1 to 100. Must be empty with the single plan.",
             list(mapping::<ReadHost>()),
             json!([]),
+        );
+        let region = f.optional(
+            "region",
+            "The value of the label `topology.kubernetes.io/region` on all nodes. Default: no label.",
+            topology::name(),
         );
         let ssh = f.defaulted(
             "ssh",
@@ -231,6 +237,7 @@ impl Mapping for ClusterSpec {
                 })
                 .chain(routers.cloned());
             refuse_addresses_inside(f, networks, outside.collect());
+            refuse_too_many_hosts(f, networks, hosts.len());
         }
         if let (Some(name), Some(dns)) = (&name, &dns) {
             refuse_long_names(f, name, dns);
@@ -320,6 +327,10 @@ impl Mapping for ClusterSpec {
                 }
             }
         }
+        let host_zones = hosts
+            .iter()
+            .filter_map(|host| Some((host.name.value.clone(), host.zone.clone()?)))
+            .collect();
         let ssh = ssh?;
         let host = |read: ReadHost| read.with(&ssh);
         let spec = Self {
@@ -328,6 +339,8 @@ impl Mapping for ClusterSpec {
             version: version?,
             masters: masters?.into_iter().map(host).collect(),
             workers: workers?.into_iter().map(host).collect(),
+            host_zones,
+            region: region?,
             networks: networks?.into(),
             dns: dns?,
             domains: values(domains?),

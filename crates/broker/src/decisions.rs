@@ -9,6 +9,7 @@ pub(crate) mod access_log;
 pub(crate) mod api_shares;
 pub(crate) mod applications;
 pub(crate) mod volumes;
+pub(crate) mod zones;
 
 pub(crate) mod gate;
 pub(crate) mod limits;

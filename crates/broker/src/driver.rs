@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicBool;
 use config::broker::Release;
 use serde::{Deserialize, Serialize};
 
+use crate::hosts::first_boot::FirstBoot;
 use crate::model::access_log::{LogQuery, RouterLog};
 use crate::model::clock::Millis;
 use crate::model::failure::Failure;
@@ -66,6 +67,11 @@ pub trait Driver: Send + Sync {
     /// Asks each router for its request counters.
     fn traffic(&self) -> Vec<Reading> {
         Vec::new()
+    }
+
+    /// What prepares the provider's new machines. Without it, `acquire` carries no user data.
+    fn first_boot(&self) -> Option<&dyn FirstBoot> {
+        None
     }
 
     /// Counts the hosts of the built-in pool, if that is the provider and its leases can be read.

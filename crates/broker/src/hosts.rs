@@ -2,6 +2,7 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub mod first_boot;
 mod program;
 
 pub mod provider;

@@ -48,6 +48,8 @@ pub enum Capability {
     NameServer,
     /// The agent serves the keys of the broker's tokens to an API server.
     BrokerTokens,
+    /// The broker knows its hosts' zones, has the OpenStack provider, and accepts plans with five masters and 100 workers.
+    HostZones,
 }
 
 impl Capability {
@@ -75,6 +77,7 @@ impl Capability {
             Self::LoginOptions => "login-options",
             Self::NameServer => "name-server",
             Self::BrokerTokens => "tokens",
+            Self::HostZones => "host-zones",
         }
     }
 }
@@ -86,7 +89,7 @@ pub struct Note {
     names_bytes: u32,
     kind: u32,
     owner: [u8; 12],
-    names: [u8; 128],
+    names: [u8; 256],
 }
 
 impl Note {

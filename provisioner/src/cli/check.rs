@@ -8,6 +8,7 @@ use broker::driver::Target;
 use broker::hosts::pool::Pool;
 use config::broker::{BrokerConfig, PlansFile};
 use config::cluster::{ClusterSpec, Ssh};
+use config::openstack::OpenStackFile;
 use config::pool::PoolFile;
 use config::reader::kinds::PathKind;
 use daemon::files::{self, Lint, check_path};
@@ -46,6 +47,15 @@ pub(super) fn broker(file: &Path, config: &BrokerConfig, examples: &[Target]) ->
             Err(errors) => lint.files.push(errors.to_string()),
         }
         lint.extend(Lint::of::<PoolFile>(&file));
+    }
+    match super::openstack::file_of(&config.provider) {
+        Some(Ok(file)) => {
+            let errors = files::parse(&file, OpenStackFile::parse).err();
+            lint.files.extend(errors.map(|errors| errors.to_string()));
+            lint.extend(Lint::of::<OpenStackFile>(&file));
+        }
+        Some(Err(error)) => lint.files.push(format!("provider.command: {error}")),
+        None => {}
     }
     lint.files.extend(invalid);
     Ok(lint)

@@ -153,7 +153,7 @@ fn text(args: &InitArgs) -> String {
     format!(
         "# Run `provisioner check` after each edit, and `provisioner plan` to see what it changes.\n\
          name: {name}\n\
-         plan: {plan}  # single: one host. clustered: 1 or 3 masters, 1 to 5 workers\n\
+         plan: {plan}  # single: one host. clustered: 1, 3 or 5 masters, 1 to 100 workers\n\
          version: {version}\n\
          bundle: bundle.tar  # made by `provisioner bundle create`\n\n\
          # Each address is the one that the other hosts and the routers use.\n\

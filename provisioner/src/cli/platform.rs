@@ -50,7 +50,7 @@ pub(super) struct PlatformArgs {
 enum Command {
     /// Write a commented platform.yaml
     Init(init::InitArgs),
-    /// Validate platform.yaml and the files that it names, without hosts
+    /// Validate platform.yaml and the files that it names, without hosts. With `openstack`, it also asks the cloud
     Check,
     /// Show the steps that would make the edge hosts match platform.yaml (dry run)
     Plan {
@@ -365,6 +365,9 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             let problems = super::check::ssh_keys(of_edge.chain(pooled.map(|host| &host.ssh)));
             anyhow::ensure!(problems.is_empty(), problems.join("\n"));
             let platform = &wanted.source()?.spec;
+            if let Some(openstack) = &platform.openstack {
+                super::openstack::check(&openstack.value)?;
+            }
             let mut lines = vec![format!(
                 "{} is valid: zone {}, {} edge host(s).",
                 args.file.display(),

@@ -13,6 +13,7 @@ use daemon::{files, output, table};
 
 use super::OK;
 use super::platform::remote;
+use crate::service::CloudInit;
 
 #[derive(Debug, Args)]
 pub(super) struct PoolArgs {
@@ -122,22 +123,31 @@ pub(super) fn run(args: &PoolArgs) -> Result<u8> {
 
 /// The pool file of a provider command, if that is `provisioner pool`.
 pub(super) fn file_of(provider: &Program) -> Option<Result<PathBuf, clap::Error>> {
-    let (binary, arguments) = provider.command.split_first()?;
-    if !binary.ends_with("provisioner") || arguments.first()? != "pool" {
-        return None;
-    }
-    let words = arguments.iter().map(String::as_str).chain(["list"]);
-    let matches = PoolArgs::augment_args(clap::Command::new("pool")).try_get_matches_from(words);
-    let args = matches.and_then(|it| PoolArgs::from_arg_matches(&it));
+    let command = PoolArgs::augment_args(clap::Command::new("pool"));
+    let args = built_in_call(provider, command)?.and_then(|it| PoolArgs::from_arg_matches(&it));
     Some(args.map(|it| provider.directory.join(it.file())))
 }
 
+/// The arguments of a provider's `list`, if the provider is this subcommand of the provisioner.
+pub(super) fn built_in_call(
+    provider: &Program,
+    subcommand: clap::Command,
+) -> Option<Result<clap::ArgMatches, clap::Error>> {
+    let (binary, arguments) = provider.command.split_first()?;
+    if !binary.ends_with("provisioner") || arguments.first()? != subcommand.get_name() {
+        return None;
+    }
+    let words = arguments.iter().map(String::as_str).chain(["list"]);
+    Some(subcommand.try_get_matches_from(words))
+}
+
 fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {
+    let cloud_init = || CloudInit::new(None, &pool.0.state);
     let response = match command {
         PoolCommand::Status { json: false } => return Ok(status_table(pool.status()?)),
         PoolCommand::Status { json: true } => serde_json::to_string_pretty(&pool.status()?)?,
         PoolCommand::Reimage { host } => {
-            pool.reimage(host)?;
+            pool.reimage(host, &cloud_init())?;
             let blocked = pool
                 .status()?
                 .into_iter()
@@ -194,7 +204,7 @@ fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {
             "{}".to_owned()
         }
         PoolCommand::Release => {
-            pool.release(&read_request(io::stdin())?)?;
+            pool.release(&read_request(io::stdin())?, &cloud_init())?;
             "{}".to_owned()
         }
     };

@@ -30,7 +30,7 @@ use nix::unistd::Pid;
 
 pub use self::executable::Executable;
 pub(crate) use self::pipe::Pipe;
-pub(crate) use self::ssh::{attached, is_key_unknown};
+pub(crate) use self::ssh::{attached, default_login, is_key_unknown};
 pub use self::transport::{Connection, Transport};
 pub use self::trouble::Trouble;
 use crate::host::cancel::CancelToken;

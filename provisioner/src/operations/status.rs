@@ -283,6 +283,7 @@ pub(crate) fn status_with<T>(
     status
         .notices
         .extend(health::mutual_tls::notices(&view, &cluster));
+    status.notices.extend(view.spec.quorum_warning());
     status.notices.extend(health::network_policy::notice(&view));
     status.notices.extend(status.isolation.notices(&view));
     status.notices.extend_from_slice(&status.volumes.notices);

@@ -106,6 +106,26 @@ pub(super) fn plan_ready(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
+/// Adds a step for every ready node whose topology labels differ from the cluster file. Other nodes get them when they are ready.
+pub(super) fn plan_labels(phase: Phase, view: &View<'_>, plan: &mut Plan) {
+    for seen in view.workers() {
+        let name = &seen.host.name;
+        let Some(node) = view.cluster.node(name).filter(|node| node.ready) else {
+            continue;
+        };
+        let wanted = view.spec.topology_labels(name);
+        let mut differing = wanted
+            .iter()
+            .filter(|(label, value)| node.labels.get(**label) != Some(value));
+        if let Some((label, value)) = differing.next() {
+            let reason = format!("its label {label} is not {value}");
+            let action = Action::Node(Change::Label);
+            plan.steps
+                .push(Step::new(phase, name, "label the node", &reason, action));
+        }
+    }
+}
+
 /// kubelet registers its node only when it starts, so a deleted Node needs a restart.
 fn registration(phase: Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
     const UNIT: &str = "kubelet.service";
@@ -210,6 +230,7 @@ fn removal_step(
 pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
     match change {
         Change::Ready => ready(site, host),
+        Change::Label => label(site, host),
         Change::Settle => {
             hear(site, host)?;
             settle(site, host)
@@ -279,7 +300,14 @@ fn ready(site: &Site<'_>, host: &str) -> Result<()> {
             Err(error) => vec![format!("{error:#}")],
         })
     })?;
-    patch(site, host, &json!({"metadata": {"labels": {LABEL: ""}}}))
+    label(site, host)
+}
+
+/// The API sets the labels, because kubelet applies its own only when it registers the node.
+fn label(site: &Site<'_>, host: &str) -> Result<()> {
+    let mut labels = site.spec.topology_labels(host);
+    labels.insert(LABEL, String::new());
+    patch(site, host, &json!({"metadata": {"labels": labels}}))
 }
 
 /// Processors and memory in bytes, as its kubelet tells them.

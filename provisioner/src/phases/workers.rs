@@ -41,6 +41,7 @@ fn plan_hosts(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut P
         plan.components(phase, view, seen);
     }
     nodes::plan_ready(phase, view, plan);
+    nodes::plan_labels(phase, view, plan);
     let takes_pods = |seen: &&Seen<'_>| node(seen).is_some_and(|it| it.vacated || !it.cordoned);
     let mut turns = 0;
     // A worker that an interrupted run left drained returns first, because the next drain needs its room.
@@ -84,7 +85,7 @@ fn plan_hosts(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut P
             plan.steps
                 .push(Step::new(phase, host, what, reason, action));
         }
-        let at_once = view.spec.eviction.max_unavailable;
+        let at_once = view.spec.eviction.batch_size(view.spec.workers.len());
         let turn = 1 + turns / at_once;
         // One worker proves a new runtime before any other gets it.
         turns += if changes_runtime && turns == 0 {

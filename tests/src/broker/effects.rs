@@ -94,10 +94,11 @@ impl Call<'_> {
             // The range for benchmarks (RFC 2544). Nothing connects to it.
             address: Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 1).to_bits() + number),
             size: self.text("size").to_owned(),
+            zone: self.request["zones"][0].as_str().map(str::to_owned),
             is_down: false,
             claims: Vec::new(),
         });
-        Ok(json!({"id": host.address, "address": host.address}))
+        Ok(json!({"id": host.address, "address": host.address, "zone": host.zone}))
     }
 
     fn list(&self) -> Value {
@@ -105,7 +106,7 @@ impl Call<'_> {
         let keys = state.hosts_of(self.cluster).into_iter();
         let keys = keys.map(|it| self.key(it));
         let hosts = keys.map(|key| json!({"id": state.hosts[&key].address, "key": key}));
-        json!({"hosts": hosts.collect::<Vec<_>>()})
+        json!({"hosts": hosts.collect::<Vec<_>>(), "zones": state.zones})
     }
 
     fn resize(&self) -> Outcome {

@@ -43,6 +43,8 @@ pub struct State {
     pub clusters: BTreeMap<String, Cluster>,
     /// How many hosts the provider has. `None`: no limit.
     pub capacity: Option<usize>,
+    /// The provider's zones. Each has room for any number of hosts.
+    pub zones: Vec<String>,
     /// Whether a node may be removed with volumes, or a cluster destroyed without a platform's delete or a final backup.
     pub allows_data_loss: bool,
     /// How many bytes each cluster adds to its tokens.
@@ -67,6 +69,8 @@ pub struct Host {
     pub address: Ipv4Addr,
     /// As in `cluster.yaml`.
     pub size: String,
+    /// Its failure domain.
+    pub zone: Option<String>,
     /// Whether it is unreachable.
     pub is_down: bool,
     /// The claims whose volumes it holds.

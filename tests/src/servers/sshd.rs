@@ -1,6 +1,8 @@
 //! OpenSSH's server from Debian's package. It needs no user and no file on the machine.
 
+use std::fs::Permissions;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -34,10 +36,44 @@ impl Sshd {
             let keygen = Tool::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", key]);
             keygen.folder(&directory).succeed()?;
         }
-        let (home, host_key) = (
-            directory.display(),
-            std::fs::read_to_string(directory.join("host.pub"))?,
-        );
+        Self::launch(address, namespace, directory)
+    }
+
+    /// Starts it with the host key and the authorized key of a cloud-config document, as a machine's first boot does.
+    ///
+    /// # Errors
+    /// If the document lacks them, or it does not start.
+    pub fn start_from_user_data(
+        address: SocketAddr,
+        namespace: &Namespace,
+        parent: &Path,
+        user_data: &str,
+    ) -> Result<Self> {
+        let document = user_data
+            .strip_prefix("#cloud-config\n")
+            .context("this is no cloud-config")?;
+        let document: serde_json::Value = serde_json::from_str(document)?;
+        let directory = parent.join("sshd");
+        std::fs::create_dir(&directory)?;
+        for (name, pointer) in [
+            ("host", "/ssh_keys/ed25519_private"),
+            ("host.pub", "/ssh_keys/ed25519_public"),
+            ("client.pub", "/users/0/ssh_authorized_keys/0"),
+        ] {
+            let text = document.pointer(pointer).and_then(|value| value.as_str());
+            let path = directory.join(name);
+            std::fs::write(
+                &path,
+                text.with_context(|| format!("the user data lacks {pointer}"))?,
+            )?;
+            std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
+        }
+        Self::launch(address, namespace, directory)
+    }
+
+    fn launch(address: SocketAddr, namespace: &Namespace, directory: PathBuf) -> Result<Self> {
+        let home = directory.display();
+        let host_key = std::fs::read_to_string(directory.join("host.pub"))?;
         for (name, text) in [
             ("passwd", format!("tenant:x:1000:1000::{home}:/bin/sh\n")),
             ("known_hosts", format!("* {host_key}")),

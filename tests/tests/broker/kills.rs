@@ -18,12 +18,12 @@ fn a_life_cycle_survives_a_kill_at_every_step() {
 
 #[test]
 fn a_delete_at_any_step_of_a_creation_leaves_nothing() {
-    assert_eq!(at_every_step(false, Fault::Delete, false), 11);
+    assert_eq!(at_every_step(false, Fault::Delete, false), 13);
 }
 
 #[test]
 fn a_failure_at_any_step_of_an_update_rolls_it_back() {
-    assert_eq!(at_every_step(true, Fault::Failure, false), 16);
+    assert_eq!(at_every_step(true, Fault::Failure, false), 18);
 }
 
 #[test]
@@ -31,6 +31,8 @@ fn a_host_that_a_killed_brokers_provider_creates_after_the_delete_is_released() 
     let settings = json!({"provider": {"timeout": "5s"}, "operations": {"attempts": 100}});
     let broker = Broker::start(settings);
     let (api, acquire) = (broker.client(), broker.world.block(Verb::Acquire, ""));
+    api.provision("a", "single", json!({})).expect(202);
+    acquire.wait_for_hit();
     let has_listed = AtomicBool::new(false);
     let sweep = broker.world.hook(move |step| {
         let is_late = step.verb == Verb::List
@@ -41,8 +43,6 @@ fn a_host_that_a_killed_brokers_provider_creates_after_the_delete_is_released() 
             Action::Proceed
         }
     });
-    api.provision("a", "single", json!({})).expect(202);
-    acquire.wait_for_hit();
     api.deprovision("a").expect(202);
     broker.restart();
     api.succeeds("a");

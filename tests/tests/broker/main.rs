@@ -16,6 +16,7 @@ mod pressure;
 mod released;
 mod replication;
 mod safety;
+mod scale;
 mod several;
 mod shares;
 mod store;

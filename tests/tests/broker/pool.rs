@@ -8,7 +8,9 @@ use std::process::Command;
 use std::thread;
 
 use harness::folder::Folder;
+use harness::hosts::namespace::Namespace;
 use harness::process::Process;
+use harness::servers::sshd::Sshd;
 use harness::tool::{Output, Tool};
 use harness::{program, wait};
 use serde_json::{Value, json};
@@ -402,4 +404,65 @@ fn a_quarantined_host_is_not_leased_and_a_leased_one_not_quarantined() {
     pool.succeed(&["mark-clean", "h1"], "");
     pool.call("acquire", "a", "small");
     pool.fail(&["quarantine", "h1"], "", 1, "is leased");
+}
+
+/// A pool with one leased host on loopback, whose `reimage` hook only hands on the user data.
+fn with_cloud_init(timeout: &str) -> Pool {
+    let mut reimage =
+        hook(r#"cp "$GATEHOUSE_USER_DATA" new && mv new user-data && echo "$GATEHOUSE_HOST_KEY""#);
+    reimage["timeout"] = json!(timeout);
+    let ssh = json!({"key": "id", "user": "tenant", "port": 2222});
+    let pool = Pool::new(1, json!({"reimage": reimage, "ssh": ssh}));
+    let file = fs::read_to_string(pool.path("pool.yaml")).unwrap();
+    fs::write(
+        pool.path("pool.yaml"),
+        file.replace("192.0.2.1", "127.0.0.1"),
+    )
+    .unwrap();
+    let keygen = Tool::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", "id"]);
+    keygen.folder(pool.0.path()).succeed().unwrap();
+    pool.call("acquire", "a", "small");
+    pool
+}
+
+fn release_in(pool: &Pool, namespace: &Namespace) {
+    let binary = program::binary("provisioner").unwrap();
+    let tool = Tool::new(binary.to_str().unwrap()).args(["pool", "release"]);
+    let tool = tool.folder(pool.0.path()).namespace(Some(namespace));
+    tool.input(request("a", "")).succeed().unwrap();
+}
+
+#[test]
+fn a_host_that_is_reimaged_with_user_data_is_free_once_it_accepts_a_login() {
+    let pool = with_cloud_init("5m");
+    let namespace = Namespace::new().unwrap();
+    thread::scope(|scope| {
+        let release = scope.spawn(|| release_in(&pool, &namespace));
+        wait::until_true("the hook to run", || pool.path("user-data").exists()).unwrap();
+        assert_eq!(pool.status()["state"], "reimaging");
+        let user_data = fs::read_to_string(pool.path("user-data")).unwrap();
+        let address = "127.0.0.1:2222".parse().unwrap();
+        let _sshd =
+            Sshd::start_from_user_data(address, &namespace, pool.0.path(), &user_data).unwrap();
+        release.join().unwrap();
+        let status = pool.status();
+        assert_eq!(status["state"], "free", "{status}");
+        assert!(user_data.contains(status["host_key"].as_str().unwrap()));
+    });
+}
+
+#[test]
+fn a_host_that_still_runs_its_old_installation_stays_quarantined() {
+    let pool = with_cloud_init("5s");
+    let namespace = Namespace::new().unwrap();
+    let _old = Sshd::start("127.0.0.1:2222".parse().unwrap(), &namespace, pool.0.path()).unwrap();
+    fs::copy(pool.path("id.pub"), pool.path("sshd/client.pub")).unwrap();
+    release_in(&pool, &namespace);
+    let status = pool.status();
+    assert_eq!(status["state"], "quarantined");
+    let reason = status["reason"].as_str().unwrap();
+    assert!(
+        reason.contains("no SSH login with its new host key") && !reason.contains("refused"),
+        "{reason}"
+    );
 }

@@ -24,7 +24,7 @@ fn a_single_kill_at_any_step_leaks_no_host_and_loses_no_cluster() {
 
 #[test]
 fn a_delete_or_a_failure_at_any_step_leaves_nothing() {
-    for (is_update, steps) in [(false, 11), (true, 16)] {
+    for (is_update, steps) in [(false, 13), (true, 18)] {
         assert_eq!(at_every_step(is_update, Fault::Failure, false), steps);
         for kills in [false, true] {
             assert_eq!(at_every_step(is_update, Fault::Delete, kills), steps);

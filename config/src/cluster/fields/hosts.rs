@@ -10,6 +10,7 @@ use crate::net::kinds::{ip_address, label};
 use crate::plans::{Plan, Size};
 use crate::reader::kinds::{Placed, mapping, placed};
 use crate::reader::{Fields, declare_mapping};
+use crate::topology;
 
 declare_mapping! {
     pub(crate) struct ReadHost {
@@ -19,6 +20,8 @@ declare_mapping! {
         pub(crate) address: Placed<IpAddr> = required(placed(ip_address())),
         /// Minimum resources: `small` is 2 CPUs and 4 GiB, `medium` 4 CPUs and 8 GiB, `large` 8 CPUs and 16 GiB.
         size: Size = defaulted(Size::kind(), json!("small")),
+        /// The host's failure domain, such as its rack or its availability zone.
+        pub(crate) zone: Option<String> = optional(topology::name()),
         /// SSH settings for this host.
         ssh: Ssh = defaulted(mapping::<Ssh>(), json!({})),
     }

@@ -23,8 +23,16 @@ declare_mapping! {
         /// lists them. `skip` does the same, but processes the other hosts first. `force` deletes the pods.
         pub blocked: Blocked =
             defaulted(choice(&[("stop", Blocked::Stop), ("skip", Blocked::Skip), ("force", Blocked::Force)]), json!("stop")),
-        /// How many workers may be drained at the same time during an upgrade.
-        pub max_unavailable: usize = defaulted(integer(1..=5), json!(1)) => usize::try_from(max_unavailable?).ok()?,
+        /// How many workers may be drained at the same time during an upgrade. With 20 workers or more, the default is a tenth of them.
+        pub max_unavailable: Option<usize> = inherited(integer(1..=100), &json!(1)) => max_unavailable?.map(|count| count as usize),
+    }
+}
+
+impl Eviction {
+    /// How many of a cluster's workers an upgrade changes at the same time.
+    #[must_use]
+    pub fn batch_size(&self, workers: usize) -> usize {
+        self.max_unavailable.unwrap_or((workers / 10).max(1))
     }
 }
 

@@ -6,12 +6,12 @@ use crate::cluster::{NetworkBackend, Networks, ProxyMode};
 use crate::error::InvalidValue;
 use crate::net::IpRange;
 use crate::net::kinds::ip_range;
-use crate::ports;
 use crate::reader::kinds::{Boolean, Placed, choice, integer, placed};
 use crate::reader::{Fields, Mapping};
 use crate::roles::Role;
+use crate::{pod_network, ports};
 
-/// Every flannel node gets a /24 of the pod network; more than the largest plan needs must fit.
+/// Every flannel node gets a /24 of the pod network. This leaves room for 15 hosts.
 const WIDEST_POD_PREFIX: u8 = 20;
 
 /// `networks:` with the places of its ranges.
@@ -31,7 +31,7 @@ impl Mapping for ReadNetworks {
             "pods",
             "The pod CIDR. For IPv4 it must be /20 or wider, because every node gets a /24 of it.",
             placed(ip_range()),
-            json!("10.244.0.0/16"),
+            json!(pod_network::DEFAULT_RANGE),
         );
         let services = f.defaulted(
             "services",
@@ -145,5 +145,19 @@ pub(super) fn refuse_addresses_inside(
                 f.refuse_item(&item, InvalidValue::new(message));
             }
         }
+    }
+}
+
+/// flanneld would not start on the hosts for which no subnet is left.
+pub(super) fn refuse_too_many_hosts(f: &mut Fields<'_>, networks: &ReadNetworks, hosts: usize) {
+    let pods = &networks.pods;
+    let room = pod_network::max_hosts(&pods.value);
+    if hosts > room && pods.value.prefix() <= WIDEST_POD_PREFIX {
+        let message = format!(
+            "{} has subnets for {room} hosts, and the cluster has {hosts}",
+            pods.value
+        );
+        let help = "a new cluster needs a wider range; that of a running one cannot change";
+        f.refuse_item(pods, InvalidValue::new(message).help(help));
     }
 }

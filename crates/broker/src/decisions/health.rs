@@ -9,7 +9,7 @@ use config::roles::Role;
 use crate::decisions::slots::Review;
 use crate::decisions::{applications, volumes};
 use crate::driver::{NodeFacts, Report};
-use crate::model::bounds::{MAX_ITEMS, bounded, cut};
+use crate::model::bounds::{MAX_ITEMS, bounded, bounded_to, claims_per_node, cut};
 use crate::model::clock::{Millis, after, rfc3339_seconds};
 use crate::model::record::{
     Chore, Cluster, Consent, Domain, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings,
@@ -77,8 +77,9 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         .members(Role::Worker)
         .filter(|it| it.stage == Stage::Joined)
         .count();
-    let expects_spare =
-        workers <= cluster.shape.workers && workers < cluster.shape.limit(Role::Worker);
+    let expects_spare = workers <= cluster.shape.workers
+        && workers < cluster.host_limit(&cluster.shape, Role::Worker);
+    let listed_claims = claims_per_node(workers);
     for slot in cluster
         .slots
         .iter_mut()
@@ -117,11 +118,14 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
                         .filter(|it| !report.is_portable(&slot.name, it))
                         .cloned(),
                 );
-                health
-                    .at_risk
-                    .extend((fixed != claims).then(|| (slot.name.clone(), bounded(&fixed))));
+                health.at_risk.extend(
+                    (fixed != claims)
+                        .then(|| (slot.name.clone(), bounded_to(&fixed, listed_claims))),
+                );
             }
-            health.claims.insert(slot.name.clone(), bounded(&claims));
+            health
+                .claims
+                .insert(slot.name.clone(), bounded_to(&claims, listed_claims));
         }
     }
     // A host that was set aside while the clock was ahead would stay until that date.

@@ -195,6 +195,7 @@ pub(crate) fn update(
         cluster.check_at = 0;
     }
     check_sizes(cluster, &shape)?;
+    check_room(cluster, &shape)?;
     accept_loss(cluster, &shape, claims)?;
     let summary = summary::of_update(&cluster.shape, &shape, target.as_ref(), claims, plans);
     let previous = std::mem::replace(&mut cluster.shape, shape);
@@ -420,6 +421,18 @@ fn reshape(
         (new.masters, new.master_size) = (old.masters, old.master_size);
     }
     Ok(new)
+}
+
+/// A cluster keeps the pod network that it was created with, which may be narrower than today's plans need.
+fn check_room(cluster: &Cluster, shape: &Shape) -> Result<(), Rejection> {
+    let hosts = shape.masters + shape.workers;
+    config::broker::check_pod_network(&cluster.initial_settings, hosts).map_err(|reason| {
+        let message = format!(
+            "{}: choose fewer workers, or order a new cluster",
+            reason.message
+        );
+        Rejection::Unprocessable(message)
+    })
 }
 
 /// A resize that the provider would refuse is rejected before a node is drained for it.

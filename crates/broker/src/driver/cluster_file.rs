@@ -2,6 +2,7 @@
 
 use config::broker::{BrokerConfig, Release, Template};
 use config::roles::Role;
+use config::topology;
 use serde_json::{Value, json};
 
 use super::{DeadWorker, Target};
@@ -120,8 +121,9 @@ pub(crate) fn in_file<'a>(
             .slots
             .iter()
             .filter(|it| it.role == role && it.is_departing());
-        let room = shape.limit(role).saturating_sub(departing.count());
-        let members = cluster.members(role).take(shape.limit(role)).enumerate();
+        let limit = cluster.host_limit(shape, role);
+        let room = limit.saturating_sub(departing.count());
+        let members = cluster.members(role).take(limit).enumerate();
         members
             .filter(move |(index, it)| *index < room || it.stage != Stage::Unused)
             .map(|it| it.1)
@@ -131,9 +133,11 @@ pub(crate) fn in_file<'a>(
 fn hosts(slots: &[&Slot], shape: &Shape) -> Value {
     let entry = |slot: &&Slot| {
         let host = slot.host.as_ref()?;
-        Some(
-            json!({"name": slot.name, "address": host.address, "size": shape.size_of(slot.role), "ssh": host.ssh}),
-        )
+        let mut entry = json!({"name": slot.name, "address": host.address, "size": shape.size_of(slot.role), "ssh": host.ssh});
+        if let Some(zone) = host.zone.as_deref().and_then(topology::to_label_value) {
+            entry["zone"] = json!(zone);
+        }
+        Some(entry)
     };
     slots.iter().filter_map(entry).collect()
 }

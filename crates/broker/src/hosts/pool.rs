@@ -10,6 +10,7 @@ mod etcd;
 mod hook;
 mod known_hosts;
 mod leases;
+mod reimage;
 mod status;
 
 use std::fmt::Display;
@@ -26,6 +27,7 @@ pub use self::error::PoolError;
 use self::known_hosts::KnownHosts;
 use self::leases::{Leases, Record, State};
 pub use self::status::HostStatus;
+use crate::hosts::first_boot::FirstBoot;
 use crate::hosts::provider::{Acquire, Host, List, Listing, Release, Resize};
 
 const MAX_REQUEST_BYTES: u64 = 64 * 1024;
@@ -122,8 +124,12 @@ impl Pool {
     /// # Errors
     /// If the leases cannot be read.
     pub fn list(&self, request: &List) -> Result<Listing, PoolError> {
-        let hosts = self.update(|leases, _| Ok(leases.list(&request.cluster)))?;
-        Ok(Listing { hosts })
+        self.update(|leases, _| {
+            Ok(Listing {
+                hosts: leases.list(&request.cluster),
+                zones: leases.zones(),
+            })
+        })
     }
 
     /// Gives a leased host another size.
@@ -149,7 +155,7 @@ impl Pool {
     ///
     /// # Errors
     /// If the leases cannot be read or written.
-    pub fn release(&self, request: &Release) -> Result<(), PoolError> {
+    pub fn release(&self, request: &Release, first_boot: &dyn FirstBoot) -> Result<(), PoolError> {
         let hook = self.0.reimage.as_ref();
         let job = self.update(|leases, directory| {
             let latest = leases.0.iter().map(|it| it.released).max().unwrap_or(0);
@@ -163,7 +169,7 @@ impl Pool {
             let due = hook.zip(lock).filter(|_| is_due);
             Ok(due.map(|(hook, lock)| Job::new(hook, record, lock, directory)))
         })?;
-        match job.map(|it| self.run_reimage(&it)) {
+        match job.map(|it| self.run_reimage(&it, first_boot)) {
             None | Some(Err(PoolError::Hook(_))) => Ok(()),
             Some(result) => result,
         }
@@ -173,7 +179,7 @@ impl Pool {
     ///
     /// # Errors
     /// If the host is not quarantined, there is no hook, or the hook fails.
-    pub fn reimage(&self, name: &str) -> Result<(), PoolError> {
+    pub fn reimage(&self, name: &str, first_boot: &dyn FirstBoot) -> Result<(), PoolError> {
         let rejected = |it: &str| PoolError::Rejected(format!("cannot reimage {name}: {it}"));
         let hook = self.0.reimage.as_ref();
         let hook = hook.ok_or_else(|| rejected("the pool file has no `reimage` hook"))?;
@@ -185,7 +191,7 @@ impl Pool {
             let lock = directory.lock_idle_host(name)?;
             Ok(Job::new(hook, record, lock, directory))
         })?;
-        self.run_reimage(&job)
+        self.run_reimage(&job, first_boot)
     }
 
     /// Frees a host that the operator has reinstalled, or forgets one that `pool.yaml` no longer has.
@@ -292,15 +298,14 @@ impl Pool {
     }
 
     fn run_resize(&self, job: &Job<'_>, size: Size) -> Result<(), PoolError> {
-        let result = hook::run(job.hook, &job.host, size, &job.lock).map(drop);
+        let result = hook::run(job.hook, &job.host, size, &job.lock, &[]).map(drop);
         let size = result.is_ok().then_some(size);
         self.finish(job, result.is_ok(), |it| it.size = size)?;
         result.map_err(|it| PoolError::Hook(format!("cannot resize {}: {it}", job.host.name)))
     }
 
-    fn run_reimage(&self, job: &Job<'_>) -> Result<(), PoolError> {
-        let output = hook::run(job.hook, &job.host, job.host.least_size(), &job.lock);
-        let printed = output.map(|it| hook::host_key(&it));
+    fn run_reimage(&self, job: &Job<'_>, first_boot: &dyn FirstBoot) -> Result<(), PoolError> {
+        let printed = reimage::run(job.hook, &job.host, &job.lock, first_boot);
         let mut result = printed.clone().map(drop);
         self.finish(job, printed.is_ok(), |it| {
             result = it.finish_reimage(printed)

@@ -6,6 +6,7 @@ use config::roles::Role;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::hosts::first_boot::{CloudConfig, LOGIN_USER};
 use crate::hosts::program;
 use crate::model::failure::{Failure, FailureKind};
 pub use crate::model::record::Host;
@@ -17,6 +18,8 @@ pub const NO_CAPACITY: u8 = 69;
 pub const OVER_QUOTA: u8 = 122;
 
 const MAX_ID_BYTES: usize = 1024;
+const MAX_ZONE_BYTES: usize = 255;
+const MAX_ZONES: usize = 100;
 
 /// The request of `acquire`. The same key always yields the same host, until it is released.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +38,12 @@ pub struct Acquire {
     /// keeps such hosts has to check it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant_limit: Option<usize>,
+    /// The zones of the provider's [`Listing`], in order of preference.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<String>,
+    /// What a new machine should boot with. It is different in each request, also for the same key.
+    #[serde(flatten)]
+    pub cloud_config: Option<CloudConfig>,
 }
 
 /// The request of `list`.
@@ -49,6 +58,9 @@ pub struct List {
 pub struct Listing {
     /// The hosts.
     pub hosts: Vec<Listed>,
+    /// The failure domains in which the provider can supply hosts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<String>,
 }
 
 /// A host in a [`Listing`].
@@ -119,15 +131,40 @@ impl Provider<'_> {
                 format!("id must have 1 to {MAX_ID_BYTES} bytes"),
             ));
         }
+        if host.zone.as_ref().is_some_and(|zone| !is_zone(zone)) {
+            let reason = format!("zone must have 1 to {MAX_ZONE_BYTES} bytes");
+            return Err(unusable("acquire", reason));
+        }
+        if host.cloud_init {
+            if host.host_key.is_none() {
+                return Err(unusable("acquire", "cloud_init requires host_key"));
+            }
+            host.ssh.user.get_or_insert_with(|| LOGIN_USER.to_owned());
+        }
         Ok(host)
+    }
+
+    /// The zones in which a cluster can get hosts; none if the provider has no failure domains.
+    pub(crate) fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure> {
+        let zones = self.listing(cluster)?.zones;
+        if zones.len() > MAX_ZONES || !zones.iter().all(|zone| is_zone(zone)) {
+            let reason =
+                format!("zones must have at most {MAX_ZONES} names of 1 to {MAX_ZONE_BYTES} bytes");
+            return Err(unusable("list", reason));
+        }
+        Ok(zones)
+    }
+
+    fn listing(&self, cluster: &str) -> Result<Listing, Failure> {
+        let request = List {
+            cluster: cluster.to_owned(),
+        };
+        parse("list", &self.call("list", &request)?)
     }
 
     /// Only hosts with the cluster's own keys: a provider that ignores `cluster` must not cost other clusters their hosts.
     pub(crate) fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
-        let request = List {
-            cluster: cluster.to_owned(),
-        };
-        let Listing { mut hosts } = parse("list", &self.call("list", &request)?)?;
+        let mut hosts = self.listing(cluster)?.hosts;
         hosts.retain(|it| {
             it.key
                 .strip_prefix(cluster)
@@ -162,6 +199,10 @@ impl Provider<'_> {
     }
 }
 
+fn is_zone(name: &str) -> bool {
+    (1..=MAX_ZONE_BYTES).contains(&name.len())
+}
+
 fn parse<T: DeserializeOwned>(verb: &str, output: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(output).map_err(|error| unusable(verb, error))
 }
@@ -175,15 +216,40 @@ fn unusable(verb: &str, reason: impl std::fmt::Display) -> Failure {
 mod tests {
     use super::*;
 
+    /// A provider that gives this response to every request.
+    fn responding(response: &str) -> Program {
+        Program {
+            command: ["sh", "-c", "echo \"$0\"", response]
+                .map(str::to_owned)
+                .into(),
+            directory: ".".into(),
+            timeout: std::time::Duration::from_secs(60),
+        }
+    }
+
+    fn acquire(fields: &str) -> Result<Host, Failure> {
+        let request =
+            r#"{"cluster": "k1", "key": "k1-a", "tenant": "t", "role": "worker", "size": "small"}"#;
+        let program = responding(&format!(r#"{{"id": "1", "address": "192.0.2.1"{fields}}}"#));
+        Provider(&program).acquire(&serde_json::from_str(request).unwrap())
+    }
+
     #[test]
     fn hosts_of_other_clusters_in_a_listing_are_ignored() {
         let hosts = r#"{"hosts": [{"key": "k1-a", "id": "1"}, {"key": "k11-a", "id": "2"}]}"#;
-        let program = Program {
-            command: ["sh", "-c", "echo \"$0\"", hosts].map(str::to_owned).into(),
-            directory: ".".into(),
-            timeout: std::time::Duration::from_secs(60),
-        };
+        let program = responding(hosts);
         let listed = Provider(&program).list("k1").unwrap();
         assert_eq!(listed.iter().map(|it| &*it.id).collect::<Vec<_>>(), ["1"]);
+        assert_eq!(Provider(&program).zones("k1").unwrap(), [""; 0]);
+    }
+
+    #[test]
+    fn only_a_host_with_the_brokers_user_data_gets_its_user_and_must_name_its_key() {
+        assert_eq!(acquire("").unwrap().ssh.user, None);
+        let prepared = acquire(r#", "cloud_init": true, "host_key": "ssh-ed25519 AAAAkey""#);
+        assert_eq!(prepared.unwrap().ssh.user.as_deref(), Some(LOGIN_USER));
+        let refused = acquire(r#", "cloud_init": true"#).unwrap_err();
+        assert!(refused.message.ends_with("cloud_init requires host_key"));
+        assert!(acquire(r#", "zone": """#).is_err());
     }
 }

@@ -27,3 +27,9 @@ pub(crate) fn bounded_to(items: &[String], limit: usize) -> Vec<String> {
         .chain(more)
         .collect()
 }
+
+/// How many claims of each node a record lists. Larger clusters list fewer, so that the record fits into one request to etcd.
+pub(crate) fn claims_per_node(workers: usize) -> usize {
+    const IN_ALL: usize = 200;
+    (IN_ALL / workers.max(1)).clamp(1, MAX_ITEMS)
+}

@@ -156,6 +156,14 @@ impl Backend for Simulated<'_> {
         })
     }
 
+    fn await_first_boot(&self, _: &[(&str, &Host)]) -> Result<(), Failure> {
+        unreachable!("the simulated provider returns hosts that have booted")
+    }
+
+    fn zones(&self, _: &str) -> Result<Vec<String>, Failure> {
+        Ok(Vec::new())
+    }
+
     fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
         let world = self.wait(1000, FailureKind::Provider)?;
         let own = world.machines.iter().filter(|it| it.1.cluster == cluster);

@@ -128,7 +128,9 @@ impl World {
     pub(super) fn order(&mut self) -> Option<()> {
         let number = self.sites.len();
         (number < MAX_CLUSTERS && !self.is_killed).then_some(())?;
-        let plan = self.pick(vec!["single", "small", "small", "large", "large"])?;
+        let plan = self.pick(vec![
+            "single", "small", "small", "large", "large", "largest",
+        ])?;
         let mut order = Order {
             tenant: format!("t{}", number % 4),
             plan_id: plan.to_owned(),
@@ -160,7 +162,9 @@ impl World {
         let (cluster, mut change) = (self.any_cluster()?, Change::default());
         match self.below(8) {
             0 => change.upgrades = true,
-            1 => change.plan_id = self.pick(vec!["small".to_owned(), "large".to_owned()]),
+            1 => {
+                change.plan_id = self.pick(["small", "large", "largest"].map(str::to_owned).into())
+            }
             2 => {}
             _ => change.parameters.workers = Some(1 + self.below(5) as usize),
         }
@@ -297,7 +301,8 @@ impl World {
                     .filter(|it| it.role == machine.role)
             };
             peers().all(|it| !matches!(it.state, State::Broken | State::RuntimeBroken))
-                && (machine.role == Role::Worker || peers().filter(|it| it.is_node).count() == 3)
+                && (machine.role == Role::Worker
+                    || [3, 5].contains(&peers().filter(|it| it.is_node).count()))
         };
         let can_fail = |world: &Self, it: &Machine| match state {
             _ if it.state != State::On => false,

@@ -28,7 +28,7 @@ const PLANS: &str = "{releases: [{kubernetes: '1.30.0', bundle: b}],
     cluster: {dns: {zone: example.org}, routers: [{name: r, addresses: [192.0.2.200]}],
         registry: {addresses: ['https://example.org'], credentials: {token: t}}},
     plans: [{name: single, description: d, topology: single}, {name: small, description: d, topology: clustered, masters: 1},
-        {name: large, description: d, topology: clustered, masters: 3}]}";
+        {name: large, description: d, topology: clustered, masters: 3}, {name: largest, description: d, topology: clustered, masters: 5}]}";
 
 #[derive(Clone)]
 pub(super) struct World {

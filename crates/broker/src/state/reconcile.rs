@@ -128,7 +128,7 @@ fn fit_shape(cluster: &mut Cluster, notes: &mut Vec<String>) {
         .filter(|it| it.state == SlotState::Active);
     let count = |role| active.clone().filter(|it| it.role == role).count();
     let shape = &mut cluster.shape;
-    let workers = count(Role::Worker).min(shape.limit(Role::Worker));
+    let workers = count(Role::Worker).min(*shape.topology.workers().end());
     if workers > 0 && workers != shape.workers {
         notes.push(format!(
             "change `workers` from {} to {workers}, which includes any spare",
@@ -136,9 +136,12 @@ fn fit_shape(cluster: &mut Cluster, notes: &mut Vec<String>) {
         ));
         (shape.workers, shape.parameters.workers) = (workers, Some(workers));
     }
-    if count(Role::Master) > 1 {
-        shape.masters = 3;
-    }
+    // Four masters are three with a spare, or five of which one has left.
+    shape.masters = match count(Role::Master) {
+        0 | 1 => shape.masters,
+        2..=4 => shape.masters.max(3),
+        _ => 5,
+    };
 }
 
 fn backups(cluster: &mut Cluster, files: &[Backup], notes: &mut Vec<String>) {

@@ -369,12 +369,17 @@ impl<'a> Recovery<'a> {
                 // This returns the key's host. The size is a minimum, so the smallest one resizes nothing.
                 _ => provider.acquire(&Acquire {
                     cluster: cluster.name.clone(),
-                    key: listed.key,
+                    key: listed.key.clone(),
                     tenant: cluster.tenant.clone(),
                     role: role_of(cluster, &node),
                     size: Size::Small,
                     tenant_limit: None,
-                })?,
+                    zones: Vec::new(),
+                    cloud_config: None,
+                }).with_context(|| format!(
+                    "the provider lists the host {}, but does not return it (if it was never finished, release it with the provider, and try again)",
+                    listed.key
+                ))?,
             };
             hosts.insert(node, host);
         }

@@ -33,6 +33,9 @@ pub(crate) trait Backend: Sync {
     ) -> Result<Cluster, Failure>;
 
     fn acquire(&self, request: &Acquire) -> Result<Host, Failure>;
+    /// Waits for hosts that were created with the broker's user data, by node name. A failure names those that are not ready.
+    fn await_first_boot(&self, hosts: &[(&str, &Host)]) -> Result<(), Failure>;
+    fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure>;
     fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure>;
     fn resize(&self, request: &Resize) -> Result<(), Failure>;
     fn release(&self, request: &provider::Release, permit: &Permit) -> Result<(), Failure>;

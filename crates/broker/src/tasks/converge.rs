@@ -86,6 +86,7 @@ fn review(session: &Session<'_>) -> Result<(), Failure> {
 
 /// Applies the cluster file at `release`, then releases the hosts that have left.
 fn apply(session: &Session<'_>, release: &Release, title: &str) -> Result<(), Failure> {
+    let booted = hosts::await_first_boot(session);
     let cluster = session.progress(title)?;
     let call = Call {
         session,
@@ -103,10 +104,12 @@ fn apply(session: &Session<'_>, release: &Release, title: &str) -> Result<(), Fa
         .restore_from
         .as_ref()
         .or(cluster.backups.first().map(|it| &it.file));
-    let result = match backup.filter(|_| cluster.phase == Phase::Creating) {
-        Some(file) => session.backend.restore(&desired, file, &call),
-        None => session.backend.apply(&desired, &call),
-    };
+    let result = booted.and_then(
+        |()| match backup.filter(|_| cluster.phase == Phase::Creating) {
+            Some(file) => session.backend.restore(&desired, file, &call),
+            None => session.backend.apply(&desired, &call),
+        },
+    );
     let at = session.at();
     let cluster = session.update(|cluster| match &result {
         Ok(()) => settle(session, cluster, release, &[], &at),

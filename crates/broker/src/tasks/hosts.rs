@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use config::roles::Role;
+
 use super::session::Session;
 use crate::decisions::gate::{self, Asset, Refusal};
 use crate::decisions::schedule::Task;
-use crate::decisions::{limits, slots};
+use crate::decisions::{limits, slots, zones};
+use crate::driver;
 use crate::hosts::provider::{Acquire, Condition, Listed, Release};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
@@ -23,46 +26,76 @@ pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
         release(session)?;
     }
     let cluster = session.progress("Acquiring hosts")?;
-    session.backend.each(missing.len(), &|index| {
-        let Slot {
-            name,
-            role,
-            initial_size,
-            ..
-        } = &missing[index];
-        let host = session.backend.acquire(&Acquire {
-            cluster: cluster.name.clone(),
-            key: cluster.key_of(name),
-            tenant: cluster.tenant.clone(),
-            role: *role,
-            size: *initial_size,
-            tenant_limit: Some(limits::tenant_hosts(
-                &cluster,
-                &session.shape,
-                *role,
-                &session.at(),
-            )),
-        });
-        let host = host.map_err(|failure| match failure.kind {
-            // The tenant has asked for nothing, and only the operator can help.
-            FailureKind::Rejected if session.job.task != Task::Order => Failure::new(
-                FailureKind::NoCapacity,
-                "the tenant's quarantined hosts fill its quota: reinstall those that `provisioner pool status` lists",
-            ),
-            _ => failure,
-        })?;
-        let now = session.at().now;
-        let recorded = session.update(|cluster| {
-            let is_new = cluster
-                .slot_mut(name)
-                .is_some_and(|it| it.host.replace(host.clone()).is_none());
-            if is_new && cluster.members(*role).count() > session.shape.count(*role) {
-                limits::count_substitution(cluster, now);
-            }
-            cluster.is_settled = false;
-        });
-        recorded.map(drop)
+    let available = session.backend.zones(&cluster.name)?;
+    let mut wanted = Vec::new();
+    for role in Role::ALL {
+        let slots = Vec::from_iter(missing.iter().filter(|slot| slot.role == role));
+        let preferences = zones::preferences(&cluster, role, &available, slots.len());
+        wanted.extend(slots.into_iter().zip(preferences));
+    }
+    // The masters go first where there is a choice, so that no worker takes the last host of a zone that a master needs.
+    let goes_first = |slot: &Slot| slot.role.is_master() || available.len() < 2;
+    let (first, second): (Vec<_>, Vec<_>) =
+        wanted.into_iter().partition(|(slot, _)| goes_first(slot));
+    [first, second].iter().try_for_each(|batch| {
+        session.backend.each(batch.len(), &|index| {
+            let (slot, zones) = &batch[index];
+            fill_slot(session, &cluster, slot, zones)
+        })
     })
+}
+
+fn fill_slot(
+    session: &Session<'_>,
+    cluster: &Cluster,
+    slot: &Slot,
+    zones: &[String],
+) -> Result<(), Failure> {
+    let role = slot.role;
+    let tenant_limit = limits::tenant_hosts(cluster, &session.shape, role, &session.at());
+    let host = session.backend.acquire(&Acquire {
+        cluster: cluster.name.clone(),
+        key: cluster.key_of(&slot.name),
+        tenant: cluster.tenant.clone(),
+        role,
+        size: slot.initial_size,
+        tenant_limit: Some(tenant_limit),
+        zones: zones.to_vec(),
+        cloud_config: None,
+    });
+    let host = host.map_err(|failure| match failure.kind {
+        // The tenant has asked for nothing, and only the operator can help.
+        FailureKind::Rejected if session.job.task != Task::Order => Failure::new(
+            FailureKind::NoCapacity,
+            "the tenant's quarantined hosts fill its quota: reinstall those that `provisioner pool status` lists",
+        ),
+        _ => failure,
+    })?;
+    let now = session.at().now;
+    let recorded = session.update(|cluster| {
+        let is_new = cluster
+            .slot_mut(&slot.name)
+            .is_some_and(|it| it.host.replace(host.clone()).is_none());
+        if is_new && cluster.members(role).count() > session.shape.count(role) {
+            limits::count_substitution(cluster, now);
+        }
+        cluster.is_settled = false;
+    });
+    recorded.map(drop)
+}
+
+/// Waits for the hosts that the next apply installs, if their provider has left that to the broker.
+pub(super) fn await_first_boot(session: &Session<'_>) -> Result<(), Failure> {
+    let cluster = session.cluster();
+    let unused =
+        driver::in_file(&cluster, &session.shape).filter(|slot| slot.stage == Stage::Unused);
+    let hosts = unused.filter_map(|slot| Some((slot.name.as_str(), slot.host.as_ref()?)));
+    let booting = Vec::from_iter(hosts.filter(|(_, host)| host.cloud_init));
+    if booting.is_empty() {
+        return Ok(());
+    }
+    session.progress("Waiting for the new hosts to boot")?;
+    session.backend.await_first_boot(&booting)
 }
 
 /// Releases the hosts of releasing slots, and any that an interrupted `acquire` has left behind.

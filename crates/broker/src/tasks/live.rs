@@ -1,11 +1,13 @@
 //! The real [`Backend`]: the store, the provider's command, the driver and the backup directory.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use std::{io, iter, thread};
 
+use config::cluster::Ssh;
 use deletion::{Asset, Deletion};
 
 use super::claim::Claim;
@@ -13,6 +15,7 @@ use super::{Backend, Desired};
 use crate::decisions::gate::Permit;
 use crate::decisions::volumes;
 use crate::driver::{self, BackupReport, BackupRules, Context, Report, Target, VolumeChange};
+use crate::hosts::first_boot::LOGIN_USER;
 use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
@@ -22,6 +25,9 @@ use crate::replication;
 use crate::state::adoption;
 use crate::storage::database::keys;
 use crate::storage::{backups, sealed_order};
+
+/// How many of a cluster's hosts are acquired, awaited or released at a time. Each call is a process, and a request to a cloud.
+const MAX_PARALLEL_CALLS: usize = 16;
 
 impl Backend for Claim<'_> {
     fn situation(&self) -> Situation<'_> {
@@ -37,15 +43,7 @@ impl Backend for Claim<'_> {
         count: usize,
         call: &(dyn Fn(usize) -> Result<(), Failure> + Sync),
     ) -> Result<(), Failure> {
-        thread::scope(|scope| {
-            let threads: Vec<_> = (0..count)
-                .map(|index| scope.spawn(move || call(index)))
-                .collect();
-            threads.into_iter().try_for_each(|it| {
-                it.join()
-                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            })
-        })
+        in_parallel(count, call).into_iter().collect()
     }
 
     fn backup_rules(&self, cluster: &Cluster) -> BackupRules {
@@ -97,7 +95,42 @@ impl Backend for Claim<'_> {
     }
 
     fn acquire(&self, request: &Acquire) -> Result<Host, Failure> {
-        self.provider().acquire(request)
+        let ssh = Ssh {
+            user: Some(LOGIN_USER.to_owned()),
+            ..Ssh::default()
+        };
+        let first_boot = self.broker.driver.first_boot();
+        let cloud_config = first_boot.map_or(Ok(None), |first_boot| first_boot.cloud_config(&ssh));
+        self.provider().acquire(&Acquire {
+            cloud_config: cloud_config.map_err(|reason| Failure::new(FailureKind::Step, reason))?,
+            ..request.clone()
+        })
+    }
+
+    fn await_first_boot(&self, hosts: &[(&str, &Host)]) -> Result<(), Failure> {
+        let Some(first_boot) = self.broker.driver.first_boot() else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + self.broker.config.provider.timeout;
+        let results = in_parallel(hosts.len(), &|index| {
+            first_boot.wait(hosts[index].1, deadline, &self.job.cancelled)
+        });
+        if self.job.is_cancelled() {
+            return Err(super::cancelled());
+        }
+        let failures = hosts.iter().zip(results);
+        let failures =
+            Vec::from_iter(failures.filter_map(|((node, _), result)| Some((*node, result.err()?))));
+        let Some((node, reason)) = failures.first() else {
+            return Ok(());
+        };
+        // Such a host is unfit, and is exchanged for another.
+        let failure = Failure::new(FailureKind::Invalid, format!("{node}: {reason}"));
+        Err(failure.on(failures.iter().map(|(node, _)| (*node).to_owned())))
+    }
+
+    fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure> {
+        self.provider().zones(cluster)
     }
 
     fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
@@ -356,6 +389,24 @@ impl Claim<'_> {
             &self.broker.config,
         )
     }
+}
+
+/// Makes `count` calls, at most [`MAX_PARALLEL_CALLS`] at a time, and returns their results in order.
+fn in_parallel<T: Send>(count: usize, call: &(dyn Fn(usize) -> T + Sync)) -> Vec<T> {
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let indexes = iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        let indexes = indexes.take_while(|index| *index < count);
+        Vec::from_iter(indexes.map(|index| (index, call(index))))
+    };
+    let results: BTreeMap<usize, T> = thread::scope(|scope| {
+        let threads = Vec::from_iter((0..count.min(MAX_PARALLEL_CALLS)).map(|_| scope.spawn(work)));
+        let joined = threads.into_iter().map(|thread| thread.join());
+        joined
+            .flat_map(|results| results.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    });
+    results.into_values().collect()
 }
 
 fn file_failure(path: &Path, error: &io::Error) -> Failure {

@@ -1,8 +1,12 @@
-//! Why ssh cannot use a private key file. In batch mode, ssh skips most such keys with a vague message or none.
+//! SSH key files: how one is made, and why ssh cannot use one. In batch mode, ssh skips most such keys with a vague message or none.
 
+use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
+use anyhow::{Context as _, Result, ensure};
+use config::pool::parse_host_key;
 use daemon::files::read_with_mode;
 use zeroize::Zeroizing;
 
@@ -37,7 +41,7 @@ impl KeyProblem {
         let is_own = file
             .metadata()
             .is_ok_and(|it| it.uid() == nix::unistd::getuid().as_raw());
-        if config::pool::parse_host_key(text).is_ok() {
+        if parse_host_key(text).is_ok() {
             problem(
                 "is a public key: use the private key, or load it with ssh-add",
                 true,
@@ -65,4 +69,36 @@ impl KeyProblem {
             None
         }
     }
+}
+
+/// Generates an Ed25519 key, and returns its private file and its public key as `TYPE BASE64`.
+pub(crate) fn generate(comment: &str) -> Result<(String, String)> {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("key");
+    let mut command = Command::new("ssh-keygen");
+    command
+        .args(["-q", "-ted25519", "-N", "", "-C", comment, "-f"])
+        .arg(&file);
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .context("cannot run ssh-keygen: install OpenSSH's client")?;
+    ensure!(
+        output.status.success(),
+        "ssh-keygen failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let public = parse_host_key(&fs::read_to_string(file.with_extension("pub"))?).ok();
+    Ok((
+        fs::read_to_string(&file)?,
+        public.context("ssh-keygen wrote no public key")?,
+    ))
+}
+
+/// The public key of a private key file, unless that is missing or has a passphrase.
+pub(crate) fn public_key(file: &Path) -> Option<String> {
+    let mut command = Command::new("ssh-keygen");
+    command.args(["-y", "-P", "", "-f"]).arg(file);
+    let output = command.stdin(Stdio::null()).output().ok()?;
+    parse_host_key(str::from_utf8(&output.stdout).ok()?).ok()
 }

@@ -240,6 +240,20 @@ impl Route {
     }
 }
 
+/// The user that ssh would log in as, and the key files that its configuration names, which may start with `~/`.
+pub(crate) fn default_login(ssh: &Ssh, config: Option<&Path>) -> (String, Vec<String>) {
+    let address = ssh.address.as_deref().unwrap_or("new-host.invalid");
+    let settings = settings(address, ssh.user.as_deref(), config).unwrap_or_default();
+    let values = |prefix| {
+        settings
+            .lines()
+            .filter_map(move |line| line.strip_prefix(prefix))
+    };
+    let user = ssh.user.as_deref().or(values("user ").next());
+    let files = values("identityfile ").map(str::to_owned);
+    (user.unwrap_or("root").to_owned(), files.collect())
+}
+
 /// Whether ssh would find no key for a host in its `known_hosts` files. The host is not contacted.
 pub(crate) fn is_key_unknown(address: IpAddr, ssh: &Ssh, config: Option<&Path>) -> bool {
     let address = ssh.address_or(address);

@@ -298,6 +298,8 @@ pub(crate) enum AddonChange {
 pub(crate) enum NodeChange {
     /// Waited for until Kubernetes takes it for ready, and labelled with its role.
     Ready,
+    /// It gets the labels of its zone and its region.
+    Label,
     /// Its pods are waited for after kubelet has begun anew.
     Settle,
     /// Its ingress pod is waited for before routers learn of it.

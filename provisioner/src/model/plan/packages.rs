@@ -14,6 +14,8 @@ pub(crate) struct Package {
     pub(crate) program: Option<&'static str>,
     /// What the host needs it for.
     pub(crate) purpose: &'static str,
+    /// Whether a new machine of a cluster gets it in its first boot, before its role is known.
+    pub(crate) is_in_user_data: bool,
     need: fn(&View<'_>, &Roles) -> Need,
 }
 
@@ -29,10 +31,11 @@ pub(crate) enum Need {
     ProxyBackend(&'static str),
 }
 
-/// The names of a host's components, and whether it runs pods.
+/// The names of a host's components, whether it runs pods, and whether it is a master, which on a platform may get a broker.
 struct Roles {
     components: Vec<&'static str>,
     runs_pods: bool,
+    is_master: bool,
 }
 
 impl Roles {
@@ -53,17 +56,19 @@ fn feature_if(is_used: bool) -> Need {
 }
 
 /// `docs/operator/clusters/hosts.md` lists them too.
-pub(crate) const PACKAGES: [Package; 8] = [
+pub(crate) const PACKAGES: [Package; 9] = [
     Package {
         name: "iproute2",
         program: Some("ip"),
         purpose: "the pod network",
+        is_in_user_data: true,
         need: |_, roles| roles.to_install("flannel"),
     },
     Package {
         name: "iptables",
         program: Some("iptables"),
         purpose: "the pod network",
+        is_in_user_data: true,
         // flannel masquerades with iptables whichever mode kube-proxy has.
         need: |view, roles| match view.spec.networks.proxy {
             ProxyMode::Nftables => roles.to_install("flannel"),
@@ -75,6 +80,7 @@ pub(crate) const PACKAGES: [Package; 8] = [
         name: "nftables",
         program: Some("nft"),
         purpose: "kube-proxy",
+        is_in_user_data: true,
         need: |view, roles| match view.spec.networks.proxy {
             ProxyMode::Nftables if roles.has("kube-proxy") => Need::ProxyBackend("kube-proxy"),
             _ => Need::None,
@@ -84,18 +90,21 @@ pub(crate) const PACKAGES: [Package; 8] = [
         name: "mount",
         program: Some("mount"),
         purpose: "kubelet",
+        is_in_user_data: true,
         need: |_, roles| roles.to_install("kubelet"),
     },
     Package {
         name: "e2fsprogs",
         program: Some("mkfs.ext4"),
         purpose: "volumes",
+        is_in_user_data: true,
         need: |_, roles| roles.to_install("storage"),
     },
     Package {
         name: "btrfs-progs",
         program: Some("mkfs.btrfs"),
         purpose: "restore points of volumes, and backups that do not pause their writes",
+        is_in_user_data: true,
         need: |view, roles| {
             feature_if(roles.has("storage") && view.stack.supports_volume_snapshots)
         },
@@ -104,12 +113,26 @@ pub(crate) const PACKAGES: [Package; 8] = [
         name: "socat",
         program: Some("socat"),
         purpose: "`kubectl port-forward`",
+        is_in_user_data: false,
         need: |_, roles| feature_if(roles.has("docker")),
+    },
+    Package {
+        name: "python3-openstacksdk",
+        program: Some("openstack-inventory"),
+        purpose: "the OpenStack provider",
+        is_in_user_data: false,
+        need: |view, roles| match view.part.platform() {
+            Some(platform) if platform.source.spec.openstack.is_some() && roles.is_master => {
+                Need::Install("broker")
+            }
+            _ => Need::None,
+        },
     },
     Package {
         name: "ca-certificates",
         program: None,
         purpose: "verifying HTTPS servers",
+        is_in_user_data: true,
         need: |view, roles| {
             let spec = view.spec;
             if roles.has("registrar") && spec.registry.iter().all(|it| it.ca.is_none()) {
@@ -141,6 +164,7 @@ pub(crate) fn missing(view: &View<'_>, seen: &Seen<'_>) -> Vec<(&'static Package
     let roles = Roles {
         components: components.iter().map(|it| it.name).collect(),
         runs_pods: view.runs_pods(seen.role),
+        is_master: seen.role.is_master(),
     };
     let needs = absent.into_iter().map(|it| (it, (it.need)(view, &roles)));
     needs.filter(|(_, need)| *need != Need::None).collect()

@@ -11,6 +11,7 @@ mod isolation;
 mod mutual_tls;
 mod pinned;
 mod renewal;
+mod scale;
 mod world;
 
 use agent::component::Authority;
@@ -84,19 +85,20 @@ proptest! {
 
     #[test]
     fn every_state_leads_to_what_the_file_says(
-        (before, after) in (0..5_usize, 0..5_usize),
+        (before, after) in (0..6_usize, 0..6_usize),
         cut in 0..400_usize,
         damages in prop::collection::vec((0..8_usize, damage()), 0..3),
         upgrades in prop::bool::ANY,
         has_wireguard in prop::bool::ANY,
     ) {
         // Some master is in both.
-        let files: [(&[u8], &[u8]); 5] = [
+        let files: [(&[u8], &[u8]); 6] = [
             (&[1], &[11]),
             (&[1, 2], &[11, 12]),
             (&[1, 2, 3], &[11, 12]),
             (&[4, 1, 2], &[12, 13]),
             (&[3, 1], &[11, 13, 14]),
+            (&[1, 2, 3, 4, 5], &[11, 12]),
         ];
         let mut world = World::default();
         world.has_wireguard = has_wireguard;

@@ -109,6 +109,13 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
         site.stop(host, registrar::UNIT)?;
     }
     let mut end = site.kube().drain(host, timeout, false);
+    // A disruption budget lets the pods of a batch's workers go one after the other, so each of them gets the whole timeout.
+    let mut repeats = 0;
+    while end.is_err() && repeats < others_draining(site, host) {
+        site.environment.cancel.check()?;
+        repeats += 1;
+        end = site.kube().drain(host, timeout, false);
+    }
     if end.is_err() && is_forced {
         site.environment.cancel.check()?;
         site.say(host, "deleting the pods that could not be evicted");
@@ -135,6 +142,19 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
         listed(&missing)
     );
     Ok(())
+}
+
+/// How many other workers of the same batch are drained now. A tenant can set the mark too, so the batch's size bounds it.
+fn others_draining(site: &Site<'_>, host: &str) -> usize {
+    let most = site.spec.eviction.batch_size(site.spec.workers.len()) - 1;
+    if most == 0 {
+        return 0;
+    }
+    let nodes = site.kube().list(&kube::nodes()).unwrap_or_default();
+    let others = nodes.iter().filter(|node| {
+        node.metadata.name != host && node.metadata.annotations.contains_key(VACATED)
+    });
+    others.count().min(most)
 }
 
 fn workloads(site: &Site<'_>) -> Result<Workloads> {

@@ -135,6 +135,12 @@ impl Wanted {
             path.display()
         );
         ensure!(
+            !spec.needs_current_host_provider()
+                || !bundle.binary_lacks("provisioner", Capability::HostZones),
+            "the broker in {} is too old for `openstack`, for the zones of the pool's hosts, and for plans with five masters or more than five workers: create a new bundle, or remove these settings",
+            path.display()
+        );
+        ensure!(
             spec.served_dns().is_none() || !bundle.binary_lacks("router", Capability::NameServer),
             "the router in {} is too old for `dns.serve`: create a new bundle, or remove the setting",
             path.display()

@@ -6,7 +6,7 @@ use config::roles::Role;
 
 use super::{cannot_join, grow, take_out};
 use crate::decisions::gate::{self, Asset, Refusal};
-use crate::decisions::limits;
+use crate::decisions::{limits, zones};
 use crate::driver::Report;
 use crate::model::failure::Failure;
 use crate::model::record::{Cluster, Shape, Slot, SlotState, Stage};
@@ -47,8 +47,9 @@ impl Review<'_> {
             let count = self.shape.count(role);
             let mut due = cluster.members(role).filter(|it| self.is_due(cluster, it));
             // Without room in the cluster file, a spare is of use only if the old host can go first.
-            let slot =
-                due.find(|it| count < self.shape.limit(role) || self.exit(cluster, it).is_ok())?;
+            let slot = due.find(|it| {
+                count < cluster.host_limit(self.shape, role) || self.exit(cluster, it).is_ok()
+            })?;
             let is_idle = match role {
                 Role::Worker => super::is_complete(cluster, self.shape) && has_masters(),
                 _ => !cluster
@@ -101,7 +102,7 @@ impl Review<'_> {
             let used = cluster
                 .members(slot.role)
                 .filter(|it| it.stage != Stage::Unused);
-            if slot.is_departing() && used.count() < self.shape.limit(slot.role) {
+            if slot.is_departing() && used.count() < cluster.host_limit(self.shape, slot.role) {
                 cluster.slots[index].state = SlotState::Active;
             }
         }
@@ -146,14 +147,17 @@ impl Review<'_> {
     }
 
     fn least_valuable_first<'c>(&self, mut members: Vec<&'c Slot>) -> Vec<&'c Slot> {
+        let hosts_by_zone = zones::count(members.iter().copied());
         members.reverse();
         members.sort_by_cached_key(|it| {
             let claims = self.report.claims_on(&it.name).map(|it| it.len());
+            let in_same_zone = it.zone().and_then(|zone| hosts_by_zone.get(zone));
             (
                 it.stage,
                 Reverse(it.request.is_some()),
                 self.is_up(it),
                 claims,
+                Reverse(in_same_zone.copied()),
             )
         });
         members
@@ -162,14 +166,19 @@ impl Review<'_> {
     /// The hosts that go without an update: those that cannot join, those that are replaced, and extras, newest first.
     fn unwanted<'c>(&self, cluster: &Cluster, members: &[&'c Slot], role: Role) -> Vec<&'c Slot> {
         let (core, extras) = members.split_at(self.shape.count(role).min(members.len()));
-        let has_room = members.len() <= self.shape.limit(role);
+        let has_room = members.len() <= cluster.host_limit(self.shape, role);
         let failed = members
             .iter()
             .filter(|it| !self.is_up(it) && cannot_join(it));
         let has_successor = !has_room || extras.iter().any(|it| self.is_up(it));
-        let replaced = core
-            .iter()
-            .filter(|it| has_successor && self.is_due(cluster, it));
+        // No apply can run while a dead master is in the cluster file, so two dead masters of five must leave together.
+        let is_dead_master =
+            |slot: &Slot| slot.role == Role::Master && slot.state == SlotState::Dead;
+        let follows_dead_master = role == Role::Master && cluster.slots.iter().any(is_dead_master);
+        let replaced = core.iter().filter(|slot| {
+            let may_leave = has_successor || (follows_dead_master && !self.is_up(slot));
+            may_leave && self.is_due(cluster, slot)
+        });
         let stands_in = |spare: &Slot, slot: &Slot| {
             // A spare that has joined stays while the host is held, even if an outage restarts that host's timer.
             let is_enabled = !self.at.config.maintenance.replace_after.is_zero();

@@ -27,6 +27,7 @@ pub(super) fn run(
     host: &Record,
     size: Size,
     lock: &File,
+    more_variables: &[(&str, &str)],
 ) -> Result<Vec<u8>, String> {
     let name = &hook.command[0];
     fcntl(lock, FcntlArg::F_SETFD(FdFlag::empty()))
@@ -49,6 +50,7 @@ pub(super) fn run(
             &(size.memory_bytes() >> 20).to_string(),
         ),
     ];
+    let environment = [&environment, more_variables].concat();
     program::run(&supervisor, &command, &environment, b"").map_err(|error| {
         // The reason becomes one line of a table.
         let message = error.to_string().replacen(SUPERVISOR, name, 1);

@@ -4,7 +4,7 @@
 //! one has appeared, and nothing tells whether they are the same machine. So no new host is leased while a used one is missing.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -58,6 +58,9 @@ pub(super) struct Record {
     /// Its keys in the broker's `known_hosts`, which count without `host_key`.
     #[serde(skip)]
     known_keys: Vec<String>,
+    /// Its failure domain in `pool.yaml`.
+    #[serde(skip)]
+    pub(super) zone: Option<String>,
     /// Whether `pool.yaml` has it.
     #[serde(skip)]
     pub(super) is_listed: bool,
@@ -193,6 +196,7 @@ impl Leases {
     }
 
     /// The host of the request's key, or else the smallest free one that fits, or else the largest that can be resized.
+    /// The preferred zone counts for more than the size.
     /// Of one size, the host that was released last is chosen last: it may be why an order failed.
     pub(super) fn acquire(
         &mut self,
@@ -209,8 +213,16 @@ impl Leases {
             |it: &Record| it.state == State::Free && !compromised.contains_key(&*it.name);
         let free = (0..self.0.len()).filter(|it| is_usable(&self.0[*it]));
         let size = |index: &usize| self.0[*index].least_size();
-        let fitting = free.clone().filter(|it| size(it) >= request.size);
-        let resizable = free.filter(|_| can_resize);
+        let rank = |index: &usize| {
+            let mut zones = request.zones.iter();
+            let position = zones.position(|zone| Some(zone) == self.0[*index].zone.as_ref());
+            position.unwrap_or(usize::MAX)
+        };
+        let suitable = free.filter(|index| can_resize || size(index) >= request.size);
+        let best_rank = suitable.clone().map(|index| rank(&index)).min();
+        let in_zone = suitable.filter(|index| Some(rank(index)) == best_rank);
+        let fitting = in_zone.clone().filter(|it| size(it) >= request.size);
+        let resizable = in_zone;
         let chosen = fitting
             .min_by_key(|it| (size(it), self.0[*it].released))
             .or_else(|| resizable.min_by_key(|it| (Reverse(size(it)), self.0[*it].released)));
@@ -251,6 +263,13 @@ impl Leases {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The zones that have a free host.
+    pub(super) fn zones(&self) -> Vec<String> {
+        let free = self.0.iter().filter(|record| record.state == State::Free);
+        let zones = BTreeSet::from_iter(free.filter_map(|record| record.zone.clone()));
+        zones.into_iter().collect()
     }
 
     pub(super) fn list(&self, cluster: &str) -> Vec<Listed> {
@@ -329,6 +348,7 @@ impl Record {
             seen_keys: Vec::new(),
             hook: None,
             known_keys: Vec::new(),
+            zone: host.zone.clone(),
             is_listed: true,
         }
     }
@@ -343,6 +363,7 @@ impl Record {
             return;
         };
         self.ssh = host.ssh.clone();
+        self.zone.clone_from(&host.zone);
         if self.configured_size != host.size {
             (self.size, self.configured_size) = (Some(host.size), host.size);
         }
@@ -395,6 +416,8 @@ impl Record {
             ssh: self.ssh.clone(),
             host_key: self.host_key.clone(),
             sizes: Some(sizes.collect()),
+            zone: self.zone.clone(),
+            cloud_init: false,
         }
     }
 

@@ -16,6 +16,9 @@ pub struct HostStatus {
     pub address: IpAddr,
     /// Its current size. `None` after a resize that did not finish.
     pub size: Option<Size>,
+    /// Its failure domain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// `free`, `leased`, `reimaging`, `quarantined` or `unverified`.
     pub state: &'static str,
     /// The cluster that has it, or had it last if it is not clean yet.
@@ -59,6 +62,7 @@ impl HostStatus {
             host: record.name.clone(),
             address: record.address,
             size: record.size,
+            zone: record.zone.clone(),
             state,
             host_key: record.host_key.clone(),
             blocked: compromise.cloned(),

@@ -345,6 +345,25 @@ impl Cluster {
             .filter(move |it| it.role == role && it.is_member())
     }
 
+    /// How many hosts of this role its cluster file may have on the way to `shape`.
+    ///
+    /// A cluster of three masters never gets a fourth: that would raise etcd's quorum while one member is down.
+    pub(crate) fn host_limit(&self, shape: &Shape, role: Role) -> usize {
+        if role == Role::Worker {
+            return *shape.topology.workers().end();
+        }
+        let is_installed = |slot: &&Slot| {
+            slot.role == role && slot.stage != Stage::Unused && slot.state != SlotState::Releasing
+        };
+        let masters = self.slots.iter().filter(is_installed).count();
+        let most = *shape.topology.masters().end();
+        if masters.max(shape.masters) > 3 {
+            most
+        } else {
+            most.min(3)
+        }
+    }
+
     pub(crate) fn slot(&self, node: &str) -> Option<&Slot> {
         self.slots.iter().find(|it| it.name == node)
     }
@@ -515,14 +534,6 @@ impl Shape {
             (Role::Single, Plan::Single) | (Role::Master, Plan::Clustered) => self.masters,
             (Role::Worker, _) => self.workers,
             _ => 0,
-        }
-    }
-
-    /// How many hosts of this role a cluster file can have.
-    pub(crate) fn limit(&self, role: Role) -> usize {
-        match role {
-            Role::Worker => *self.topology.workers().end(),
-            Role::Master | Role::Single => *self.topology.masters().end(),
         }
     }
 

@@ -22,6 +22,12 @@ pub struct Host {
     /// The sizes that `resize` accepts for it. `None`: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<Vec<Size>>,
+    /// Its failure domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Whether it was created with the broker's `user_data`, and may still be in its first boot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cloud_init: bool,
 }
 
 impl Host {
@@ -33,6 +39,8 @@ impl Host {
             ssh: Ssh::default(),
             host_key: None,
             sizes: None,
+            zone: None,
+            cloud_init: false,
         }
     }
 }

@@ -125,6 +125,11 @@ impl Slot {
         }
     }
 
+    /// The failure domain of its host.
+    pub(crate) fn zone(&self) -> Option<&str> {
+        self.host.as_ref()?.zone.as_deref()
+    }
+
     /// Whether it has a host that stays.
     pub(crate) fn is_member(&self) -> bool {
         self.state == SlotState::Active && self.host.is_some()

@@ -42,6 +42,7 @@ const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
 struct Node {
     release: u16,
     vacated: bool,
+    topology_labels: BTreeMap<&'static str, String>,
 }
 
 type Tamper = dyn Fn(&str, &mut Facts);
@@ -72,6 +73,8 @@ pub(super) struct World {
     pub(super) lost_etcd: bool,
     /// Hosts of the file that was planned for last.
     file: BTreeSet<String>,
+    /// The topology labels of that file's hosts.
+    wanted_labels: BTreeMap<String, BTreeMap<&'static str, String>>,
     pub(super) abandoned: BTreeSet<String>,
     /// The clock of the hosts and the operator.
     pub(super) now: i64,
@@ -107,6 +110,7 @@ impl Default for World {
             last: 0,
             lost_etcd: false,
             file: BTreeSet::new(),
+            wanted_labels: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             now: 1_000_000,
             inventory: Vec::new(),
@@ -191,6 +195,8 @@ impl World {
         let images = ["pause", "dns", "ingress"].map(image).into();
         let mut facts = BTreeMap::new();
         self.file = spec.hosts().map(|(_, host)| host.name.clone()).collect();
+        let labels = |name: &String| (name.clone(), spec.topology_labels(name));
+        self.wanted_labels = self.file.iter().map(labels).collect();
         self.established = self
             .nodes
             .keys()
@@ -338,6 +344,9 @@ impl World {
             .map(|(name, node)| {
                 let mut metadata =
                     json!({"name": name, "labels": {"node-role.kubernetes.io/worker": ""}});
+                for (label, value) in &node.topology_labels {
+                    metadata["labels"][label] = json!(value);
+                }
                 if node.vacated {
                     metadata["annotations"] = json!({"gatehouse/vacated": "yes"});
                 }
@@ -471,15 +480,18 @@ impl World {
             Action::RemoveManifest(manifest) => {
                 drop(self.manifests.remove(&addons::noted(manifest).0))
             }
-            Action::Node(nodes::Change::Ready) => {
+            Action::Node(nodes::Change::Ready | nodes::Change::Label) => {
                 ensure(
                     self.answers_etcd() && self.runs(host, "kubelet.service"),
                     "no kubelet",
                 )?;
-                let release = self.release;
-                let vacated = false;
-                let node = Node { release, vacated };
-                self.nodes.entry(host.to_owned()).or_insert(node);
+                let node = self.nodes.entry(host.to_owned()).or_insert(Node {
+                    release: self.release,
+                    vacated: false,
+                    topology_labels: BTreeMap::new(),
+                });
+                node.topology_labels
+                    .extend(self.wanted_labels[host].clone());
             }
             Action::Node(nodes::Change::Vacate) => {
                 self.nodes.get_mut(host).ok_or("no node")?.vacated = true;

@@ -18,6 +18,7 @@ pub(crate) const CONFIG: &str = "/etc/gatehouse/broker.yaml";
 pub(crate) const PLANS: &str = "/etc/gatehouse/plans.yaml";
 pub(crate) const FENCE_UNIT: &str = "gatehouse-broker-fence.service";
 pub(crate) const POOL: &str = "/etc/gatehouse/pool.yaml";
+const OPENSTACK: &str = "/etc/gatehouse/openstack.yaml";
 const TOKEN: &str = "/etc/gatehouse/secrets/broker.token";
 const BACKUP_KEY: &str = "/etc/gatehouse/secrets/backup.key";
 const PASSWORDS: &str = "/etc/gatehouse/secrets/accounts";
@@ -71,6 +72,10 @@ pub(crate) fn component(platform: &Platform, host: &Host) -> Component {
     if let Some(pool) = &source.spec.pool {
         let fields = merged(&pool.fields, shared_store(platform));
         files.push(secret(POOL, yaml::document(&fields), BROKER_USER));
+    }
+    if let Some(openstack) = &source.spec.openstack {
+        let fields = merged(&openstack.fields, json!({"owner": openstack.value.owner}));
+        files.push(secret(OPENSTACK, yaml::document(&fields), BROKER_USER));
     }
     files.extend(trusted_cas());
     // Old ones stay, because the records of clusters may name them.
@@ -224,14 +229,18 @@ fn config(platform: &Platform, host: &Host) -> Value {
         }
         account
     });
-    let pool = json!({"command": ["/usr/local/bin/provisioner", "pool", "--file", POOL]});
+    let (command, file) = match spec.openstack {
+        Some(_) => ("openstack", OPENSTACK),
+        None => ("pool", POOL),
+    };
+    let built_in = json!({"command": ["/usr/local/bin/provisioner", command, "--file", file]});
     let mut generated = json!({
         "listen": at(host.address, BROKER_PORT),
         "admin": BROKER_ADMIN,
         "certificate": format!("{BROKER_TLS}.crt"),
         "key": format!("{BROKER_TLS}.key"),
         "accounts": Vec::from_iter(accounts),
-        "provider": spec.provider.as_ref().map_or(&pool, |it| &it.fields),
+        "provider": spec.provider.as_ref().map_or(&built_in, |it| &it.fields),
         "backups": {"key": BACKUP_KEY},
     });
     if platform.record.generation > 0 && platform.source.has_generation {

@@ -64,6 +64,7 @@ pub(crate) fn fields(source: &Source) -> Fields {
         "router": spec.router.fields,
         "acme": spec.acme.as_ref().map(|it| &it.fields),
         "pool": spec.pool.as_ref().map(|it| &it.fields),
+        "openstack": spec.openstack.as_ref().map(|it| &it.fields),
         "provider": spec.provider.as_ref().map(|it| &it.fields),
         "firewall": overlay(&written["firewall"], json!({"ssh_from": firewall.ssh_from, "expose": exposed})),
         "registry_from": spec.registry_from,

@@ -119,6 +119,10 @@ impl Review<'_> {
                 "leaves the old bundle on",
                 all(&|it| it.release.to_string() == name),
             ),
+            _ if field.starts_with("openstack.") => (
+                "applies to new servers, and not to those of",
+                all(&|_| true),
+            ),
             _ if field.starts_with("pool.ssh.") => (
                 "applies to new leases, and not to the hosts of",
                 all(&|_| true),
@@ -200,8 +204,10 @@ impl Review<'_> {
                 "the route registry is open to every address, so the deny list could cut the clusters off from it: set `registry_from`".to_owned(),
             );
         }
-        let had_pool = self.record.fields.keys().any(|it| it.starts_with("pool."));
-        let is_new_provider = !self.record.fields.is_empty() && had_pool != spec.pool.is_some();
+        let had = |section| self.record.fields.keys().any(|it| it.starts_with(section));
+        let is_new_provider = !self.record.fields.is_empty()
+            && (had("pool.") != spec.pool.is_some()
+                || had("openstack.") != spec.openstack.is_some());
         let is_new_service = edits::differences(self.record, self.fields)
             .iter()
             .any(|it| it.path == "catalog.service.id");

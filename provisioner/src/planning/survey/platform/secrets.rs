@@ -1,10 +1,8 @@
 //! Generates the platform's secrets, and starts to replace them.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use broker::storage::key::RETIRED;
 use clap::ValueEnum;
 use config::platform::PlatformSpec;
@@ -13,6 +11,7 @@ use registry_client::hex::to_hex;
 use registry_client::token::TokenKind;
 use serde::{Deserialize, Serialize};
 
+use crate::host::remote::key;
 use crate::model::plan::View;
 use crate::model::render::platform::broker::SSH_KEY;
 use crate::model::render::platform::{CaStage, Record, SshKey};
@@ -82,26 +81,8 @@ pub(crate) fn installed_ssh_key(view: &View<'_>, record: &Record) -> Option<SshK
 }
 
 pub(crate) fn new_ssh_key() -> Result<SshKey> {
-    let directory = tempfile::tempdir()?;
-    let file = directory.path().join("key");
-    let mut command = Command::new("ssh-keygen");
-    command
-        .args(["-q", "-ted25519", "-N", "", "-C", "gatehouse-broker", "-f"])
-        .arg(&file);
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .context("cannot run ssh-keygen: install OpenSSH's client")?;
-    ensure!(
-        output.status.success(),
-        "ssh-keygen failed: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let public = parse_host_key(&fs::read_to_string(file.with_extension("pub"))?).ok();
-    Ok(SshKey {
-        private: fs::read_to_string(&file)?,
-        public: public.context("ssh-keygen wrote no public key")?,
-    })
+    let (private, public) = key::generate("gatehouse-broker")?;
+    Ok(SshKey { private, public })
 }
 
 fn token() -> String {

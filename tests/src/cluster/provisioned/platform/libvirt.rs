@@ -56,10 +56,9 @@ impl Platform {
         let public = platform.on_edge(&format!("cat {BROKER_SSH_KEY}.pub"))?;
         let authorized = format!(
             "restrict,command=\"DOMAIN_TYPE=qemu IMAGE=/var/lib/libvirt/images/debian-13.qcow2 PREFIX=10.77.0 FIRST=100 GATEWAY={address} \
-             SSH_KEY={BROKER_SSH_KEY} PUBLIC_KEY=/root/broker.pub /usr/local/sbin/libvirt-provider.sh $SSH_ORIGINAL_COMMAND\" {public}"
+             /usr/local/sbin/libvirt-provider.sh $SSH_ORIGINAL_COMMAND\" {public}"
         );
         let hypervisor = platform.site.host("hypervisor");
-        hypervisor.write("/root/broker.pub", public.as_bytes(), 0o644)?;
         hypervisor.write("/root/.ssh/authorized_keys", authorized.as_bytes(), 0o600)?;
         Ok(platform)
     }
@@ -72,13 +71,13 @@ impl Platform {
         let read = [
             "sh",
             "-c",
-            "cat /var/lib/libvirt/images/gatehouse/*/known_hosts",
+            "sed 's/^/10.77.0.100 /' /var/lib/libvirt/images/gatehouse/*/host-key.pub",
         ];
         let known_hosts = self.site.host("hypervisor").succeed(&read)?;
         self.front()
             .write("/root/guests", known_hosts.as_bytes(), 0o644)?;
         let ssh = format!(
-            "ssh -i {BROKER_SSH_KEY} -oBatchMode=yes -oUserKnownHostsFile=/root/guests debian@10.77.0.100 sudo"
+            "ssh -i {BROKER_SSH_KEY} -oBatchMode=yes -oUserKnownHostsFile=/root/guests gatehouse-login@10.77.0.100 sudo"
         );
         Ok(self
             .front()

@@ -8,6 +8,7 @@ fn host(name: &str, address: u8, size: Size) -> PoolHost {
         name: name.to_owned(),
         address: [10, 0, 0, address].into(),
         size,
+        zone: None,
         ssh: Ssh::default(),
         host_key: None,
     }
@@ -22,6 +23,8 @@ fn pool(hosts: &[PoolHost]) -> Leases {
 fn request(key: &str, size: Size) -> Acquire {
     Acquire {
         tenant_limit: None,
+        zones: Vec::new(),
+        cloud_config: None,
         cluster: "k1".to_owned(),
         key: key.to_owned(),
         tenant: "acme".to_owned(),
@@ -274,4 +277,27 @@ fn a_used_host_counts_against_its_last_tenant_until_it_is_clean() {
             leases.acquire(&limited("l", "acme"), false).unwrap();
         }
     }
+}
+
+#[test]
+fn a_host_comes_from_the_first_zone_that_has_one_that_fits() {
+    let in_zone = |zone: &str, host| PoolHost {
+        zone: Some(zone.to_owned()),
+        ..host
+    };
+    let mut leases = pool(&[
+        host("anywhere", 1, Medium),
+        in_zone("a", host("too-small", 2, Small)),
+        in_zone("b", host("large", 3, Large)),
+        in_zone("c", host("medium", 4, Medium)),
+    ]);
+    assert_eq!(leases.zones(), ["a", "b", "c"]);
+    for expected in ["large", "medium", "anywhere"] {
+        let request = Acquire {
+            zones: ["a", "b", "c"].map(str::to_owned).into(),
+            ..request(expected, Medium)
+        };
+        assert_eq!(leases.acquire(&request, false).unwrap().name, expected);
+    }
+    assert_eq!(leases.zones(), ["a"]);
 }
