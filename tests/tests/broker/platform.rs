@@ -174,6 +174,7 @@ pub(crate) enum Fault {
 pub(crate) fn at_every_step(is_update: bool, fault: Fault, kills: bool) -> usize {
     let broker = Arc::new(Broker::start(json!({"quota": {"clusters": 1, "hosts": 5}})));
     let (api, world) = (broker.client(), &broker.world);
+    let clusters = Arc::new(Mutex::new(BTreeSet::new()));
     for target in 0.. {
         let id = format!("i{target}");
         if is_update {
@@ -181,7 +182,14 @@ pub(crate) fn at_every_step(is_update: bool, fault: Fault, kills: bool) -> usize
         }
         let steps = Arc::new(AtomicUsize::new(0));
         let (victim, counter, own) = (Arc::clone(&broker), Arc::clone(&steps), id.clone());
+        // The broker lists a deleted cluster's hosts once more after a while, which is no step of this operation.
+        let earlier = clusters.lock().unwrap().clone();
+        let seen = Arc::clone(&clusters);
         let hook = world.hook(move |step| {
+            seen.lock().unwrap().insert(step.cluster.clone());
+            if earlier.contains(&step.cluster) {
+                return Action::Proceed;
+            }
             if step.verb == Verb::Check || counter.fetch_add(1, Ordering::SeqCst) != target {
                 return Action::Proceed;
             }
