@@ -18,8 +18,9 @@
 
 pub mod model;
 
-pub mod driver;
 pub mod hosts;
+
+pub mod driver;
 
 pub mod decisions;
 
