@@ -161,13 +161,10 @@ fn workloads_and_volumes(user: &Person, app: &str) {
         "dd if=/dev/urandom of=/data/fill bs=1M conv=fsync || sync",
     )
     .unwrap();
-    println!(
-        "{}",
-        prints(
-            user,
-            "gatehouse show shop",
-            &["the volume of default/data-ledger-0 is", "% full"]
-        )
+    prints(
+        user,
+        "gatehouse show shop",
+        &["the volume of default/data-ledger-0 is", "% full"],
     );
     run(user, "kubectl delete deployment worker");
 }
@@ -183,13 +180,10 @@ fn access_log(platform: &Platform, user: &Person, app: &str) {
     };
     set_port(8080);
     responds(user, app, 502);
-    println!(
-        "{}",
-        prints(
-            user,
-            "gatehouse logs shop --status 5xx",
-            &[&format!("502 GET {app}/?502"), "targetPort"]
-        )
+    prints(
+        user,
+        "gatehouse logs shop --status 5xx",
+        &[&format!("502 GET {app}/?502"), "targetPort"],
     );
     set_port(80);
 
