@@ -103,17 +103,16 @@ impl Account {
 
     /// Scripts have always upgraded without `--yes`, so only a person at a terminal is asked.
     pub(super) fn upgrade(&self, target: &Target, yes: bool) -> Result<()> {
-        let before: Cluster = self.get(&[&target.cluster])?;
-        if let Some(version) = before
-            .summary
-            .upgrade
-            .filter(|_| before.summary.state != State::Updating)
+        if !yes
+            && prompt::is_interactive()
+            && let Cluster { summary, .. } = self.get(&[&target.cluster])?
+            && let Some(version) = summary.upgrade.filter(|_| summary.state != State::Updating)
         {
             let warning = format!(
                 "This upgrades {} to the newest release, with Kubernetes {version}. Pods may restart, and it cannot be undone.",
                 target.cluster
             );
-            prompt::confirm(yes || !prompt::is_interactive(), &warning, "yes")?;
+            prompt::confirm(false, &warning, "yes")?;
         }
         let update = Update {
             upgrade: true,
