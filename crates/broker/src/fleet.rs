@@ -158,7 +158,8 @@ impl Reporter<'_> {
                 .first()
                 .map(|it| seconds(it.taken.min(oldest_volume.unwrap_or(it.taken)))),
             last_volume_backup: oldest_volume.map(seconds),
-            backup_bytes: cluster.backup_bytes(),
+            backup_bytes: cluster.backup_file_bytes() + cluster.volumes.stored_bytes,
+            charged_backup_bytes: cluster.backup_bytes(),
             certificate_days: health.and_then(|it| it.certificate_days),
             systems: health.map(|it| it.systems.clone()).unwrap_or_default(),
             components: health

@@ -115,7 +115,7 @@ impl Numbers<'_> {
             gatehouse_broker_cluster_last_volume_backup_timestamp_seconds{cluster: it.name, tenant: it.tenant} = time,
                 for (it, time) in running().filter_map(|it| Some((it, it.last_volume_backup?)));
             /// The size of a cluster's backups with the data of their volumes, which counts against `backups.total_quota`.
-            gatehouse_broker_cluster_backup_bytes{cluster: it.name, tenant: it.tenant} = it.backup_bytes, for it in self.clusters;
+            gatehouse_broker_cluster_backup_bytes{cluster: it.name, tenant: it.tenant} = it.charged_backup_bytes, for it in self.clusters;
             /// When volumes of a running cluster were last deleted with a host; absent if never.
             gatehouse_broker_cluster_last_data_loss_timestamp_seconds{cluster: it.name, tenant: it.tenant} = time,
                 for (it, time) in running().filter_map(|it| Some((it, it.last_loss?)));

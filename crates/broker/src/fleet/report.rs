@@ -130,6 +130,9 @@ pub struct Summary {
     /// The size of its backups, with the data of their volumes.
     #[serde(default)]
     pub backup_bytes: u64,
+    /// What counts against its tenant's quota: that size, and what failed backups have left.
+    #[serde(default)]
+    pub charged_backup_bytes: u64,
     /// Days until its first certificate expires.
     pub certificate_days: Option<i64>,
     /// The operating system of each node, as of the last check.
