@@ -32,7 +32,7 @@ fn a_cluster_is_ordered_scaled_resized_repaired_and_deleted() {
     let bundle = Bundle::current().unwrap();
     let mut shop = Shop::install(&bundle).unwrap();
     shop.complete("the order", &Request::order(SHOP, CLUSTERED, None));
-    assert_eq!(shop.workers("/flavor/original_name"), ["m.small"]);
+    assert_eq!(shop.workers("/flavor/original_name"), ["m.medium"]);
 
     shop.complete("a second worker", &Request::scale(SHOP, 2));
     let zones = shop.workers("/OS-EXT-AZ:availability_zone");
@@ -45,8 +45,8 @@ fn a_cluster_is_ordered_scaled_resized_repaired_and_deleted() {
     }
 
     let ids = shop.workers("/id");
-    shop.complete("the resize", &Request::resize(SHOP, "medium"));
-    assert_eq!(shop.workers("/flavor/original_name"), ["m.medium"; 2]);
+    shop.complete("the resize", &Request::resize(SHOP, "small"));
+    assert_eq!(shop.workers("/flavor/original_name"), ["m.lean"; 2]);
     assert_eq!(shop.workers("/id"), ids);
 
     let lost = format!("/servers/{}", ids[0]);
@@ -81,6 +81,9 @@ impl Shop {
             "allocation_pools": [{"start": "10.77.0.100", "end": "10.77.0.199"}],
         });
         cloud.member.create(Api::Neutron, "subnet", subnet)?;
+        // Nova cannot shrink a disk, so a medium server needs this flavor to become small.
+        let lean = json!({"name": "m.lean", "vcpus": 2, "ram": 4096, "disk": 80});
+        cloud.admin.create(Api::Nova, "flavor", lean)?;
         let edge = site.host("edge-1");
         for entry in fs::read_dir(cloud.sdk_packages())? {
             let (path, name) = entry.map(|it| (it.path(), it.file_name()))?;
@@ -99,7 +102,8 @@ impl Shop {
             json!({"check_every": "20s", "replace_after": "20s"});
         let plan = &mut platform.field("catalog.plans")[1];
         plan["workers"] = json!(1);
-        plan["sizes"] = json!(["small", "medium"]);
+        // A test host has the machine's two CPUs, so it can only become smaller.
+        plan["sizes"] = json!(["medium", "small"]);
         platform.install()?;
         platform.on_edge("provisioner openstack --file /etc/gatehouse/openstack.yaml check")?;
         let mut tenant = platform.tenant("acme");
