@@ -20,6 +20,7 @@ mod queries;
 mod responses;
 mod routes;
 pub mod stale;
+mod tenant_page;
 mod tokens;
 mod traffic;
 mod valid;

@@ -1,6 +1,5 @@
 //! `/v1/limits`: how much traffic a tenant may have on each router.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::Extension;
@@ -14,6 +13,7 @@ use super::conditions::Unconditional;
 use super::extract::{Json, NoQuery, Path, Query};
 use super::queries::ListQuery;
 use super::responses::{Always, ForNames};
+use super::tenant_page::TenantPage;
 use super::valid;
 use crate::auth::Caller;
 use crate::auth::audit::Change;
@@ -30,21 +30,12 @@ pub(super) async fn list(
     Extension(caller): Extension<Caller>,
     Query(query): Query<ListQuery>,
 ) -> Result<Json<LimitsPage>, Problem> {
-    let tenant = valid::limited_to(&caller, query.tenant.as_deref())?;
-    let most = valid::page(query.limit)?;
-    let from = query
-        .after
-        .as_deref()
-        .map_or(Bound::Unbounded, Bound::Excluded);
     let view = api.registry.view();
-    let mut found = view
-        .limits()
-        .range::<str, _>((from, Bound::Unbounded))
-        .filter(|(owner, _)| tenant.is_none_or(|tenant| ***owner == *tenant))
-        .map(|(owner, limits)| shown(owner, limits));
-    let limits: Vec<_> = found.by_ref().take(most).collect();
-    let next = found.next().and(limits.last()).map(|it| it.tenant.clone());
-    Ok(Json(LimitsPage { limits, next }))
+    let page = TenantPage::select(view.limits(), &caller, &query, shown)?;
+    Ok(Json(LimitsPage {
+        limits: page.items,
+        next: page.next,
+    }))
 }
 
 /// Sets the traffic limits of a tenant

@@ -1,6 +1,5 @@
 //! `/v1/owners`: which tenants use one share of the routers together.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::Extension;
@@ -14,6 +13,7 @@ use super::conditions::Unconditional;
 use super::extract::{Json, NoQuery, Path, Query};
 use super::queries::ListQuery;
 use super::responses::{Always, ForNames};
+use super::tenant_page::TenantPage;
 use super::{Api, valid};
 use crate::auth::Caller;
 use crate::auth::audit::{Change, Unchanged};
@@ -30,28 +30,16 @@ pub(super) async fn list(
     Extension(caller): Extension<Caller>,
     Query(query): Query<ListQuery>,
 ) -> Result<Json<OwnersPage>, Problem> {
-    let wanted = valid::limited_to(&caller, query.tenant.as_deref())?;
-    let page_size = valid::page(query.limit)?;
-    let start = query
-        .after
-        .as_deref()
-        .map_or(Bound::Unbounded, Bound::Excluded);
     let view = api.registry.view();
-    let mut found = view
-        .owners()
-        .by_tenant()
-        .range::<str, _>((start, Bound::Unbounded))
-        .filter(|(tenant, _)| wanted.is_none_or(|wanted| ***tenant == *wanted))
-        .map(|(tenant, owner)| TenantOwner {
-            tenant: tenant.to_string(),
-            owner: owner.to_string(),
-        });
-    let owners: Vec<_> = found.by_ref().take(page_size).collect();
-    let next = found
-        .next()
-        .and(owners.last())
-        .map(|last| last.tenant.clone());
-    Ok(Json(OwnersPage { owners, next }))
+    let show = |tenant: &str, owner: &Arc<str>| TenantOwner {
+        tenant: tenant.to_owned(),
+        owner: owner.to_string(),
+    };
+    let page = TenantPage::select(view.owners().by_tenant(), &caller, &query, show)?;
+    Ok(Json(OwnersPage {
+        owners: page.items,
+        next: page.next,
+    }))
 }
 
 /// Sets the owner of a tenant
