@@ -34,6 +34,8 @@ fn a_pipeline_runs_a_cluster_and_finds_the_causes_of_its_mistakes() {
         web("shop", 1),
         ingress(&app, "shop"),
         stateful("ledger", "web", "64Mi"),
+        stateful("notes", "web", "16Mi"),
+        stateful("spool", "web", "16Mi"),
         deployment("worker", 1, crashing, &json!({"port": 80})),
     ] {
         pipeline
@@ -156,16 +158,23 @@ fn workloads_and_volumes(user: &Person, app: &str) {
     ];
     let shown = prints(user, "gatehouse show shop", &texts);
     assert!(!shown.contains("% full"), "{shown}");
-    user.in_pod(
-        "ledger-0",
-        "dd if=/dev/urandom of=/data/fill bs=1M conv=fsync || sync",
-    )
-    .unwrap();
-    prints(
-        user,
-        "gatehouse show shop",
-        &["the volume of default/data-ledger-0 is", "% full"],
-    );
+    let fill_blocks = "dd if=/dev/urandom of=/data/fill bs=1M conv=fsync || sync";
+    let fill_inodes = "cd /data; n=0; while true >f$n; do n=$((n+1)); done; sync";
+    for (pod, script) in [
+        ("ledger-0", fill_blocks),
+        ("notes-0", fill_blocks),
+        ("spool-0", fill_inodes),
+    ] {
+        wait::until_ok(pod, || user.in_pod(pod, script)).unwrap();
+    }
+    let notices = [
+        "the volume of default/data-ledger-0 is",
+        "the volume of default/data-notes-0 is",
+        "% full",
+        "the volume of default/data-spool-0 ",
+    ];
+    eprintln!("{}", prints(user, "gatehouse show shop", &notices));
+    run(user, "kubectl delete statefulset notes spool");
     run(user, "kubectl delete deployment worker");
 }
 
