@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
+use harness::cluster::wait;
 use harness::hosts::line::{Line, Shape};
 use serde_json::{Value, json};
 
@@ -23,6 +24,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("globex backs up its database", |day| day.back_up("globex")),
     ("acme deploys again", |day| day.shops[ACME].deploy()),
     ("globex switches the gateway on", |day| day.platform.update("globex", &json!({"gateway": true}), &day.office)),
+    ("the nodes get a topology label", Day::label_region),
     ("the drain timeout passes", Day::outlast_drain),
 ];
 
@@ -123,6 +125,19 @@ impl Day {
             found == expected,
             "router: {found:?}, expected {expected:?}"
         );
+        Ok(())
+    }
+
+    /// The last release created these nodes, and knew no topology.
+    fn label_region(&mut self) -> Result<()> {
+        self.platform.set("catalog.cluster.region", "north")?;
+        let labelled = "get nodes -o=name -l=topology.kubernetes.io/region=north";
+        for shop in &self.shops {
+            wait::until_ok("the region's label", || {
+                ensure!(!crate::kubectl(&shop.owner, labelled)?.trim().is_empty());
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 
