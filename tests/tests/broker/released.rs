@@ -9,7 +9,7 @@ use broker::model::infrastructure::OffsiteBackup;
 use broker::model::record::{Binding, Cluster, Controls, Rollout};
 use broker::state::Dump;
 use config::pool::PoolFile;
-use harness::broker::{Broker, PASSWORD};
+use harness::broker::{Action, Broker, PASSWORD};
 use harness::folder::Folder;
 use harness::program;
 use harness::released::{self, read_whole};
@@ -98,6 +98,8 @@ fn a_broker_serves_each_released_store() {
             released::copy(commit, "broker/backup.key", &state).unwrap();
             broker.configure(json!({"backups": {"key": state.join("backup.key")}}));
         }
+        // The simulated provider did not make these clusters' hosts, so it would object to their health checks.
+        let _held = broker.world.hook(|_| Action::Wait);
         broker.run();
         let api = broker.client().as_account("acme", PASSWORD);
         assert_eq!(api.fetch("shop").cluster(), cluster);
@@ -108,8 +110,6 @@ fn a_broker_serves_each_released_store() {
         let refusal = api.provision("new", "single", json!({})).body.to_string();
         assert!(refusal.contains("quota"), "{commit}: {refusal}");
         broker.kill();
-        // The simulated provider did not make these clusters' hosts, so it objects to their health checks.
-        broker.world.state().violations.clear();
     }
 }
 
