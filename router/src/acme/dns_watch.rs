@@ -30,22 +30,36 @@ const RETRIES: Rate = Rate {
 /// Sets of records that cause no second retry.
 const REMEMBERED: usize = 8;
 
+/// The digest of each failing name's records at its last order; `None` if the name did not resolve then.
+#[derive(Default)]
+struct SeenRecords(BTreeMap<Wanted, Option<String>>);
+
+impl SeenRecords {
+    /// Returns the current digest if it is a change. A name that starts to resolve has changed, and one that stops has not.
+    fn changed(&mut self, wanted: &Wanted, current: Option<String>) -> Option<String> {
+        let before = self.0.entry(wanted.clone()).or_insert_with(|| {
+            tracing::info!(
+                name = wanted.name,
+                "waiting for a change of the DNS records"
+            );
+            current.clone()
+        });
+        current.filter(|digest| before.as_ref() != Some(digest))
+    }
+}
+
 pub(super) async fn run(context: &Context, known: watch::Receiver<Known>) -> Infallible {
-    let mut seen = BTreeMap::<Wanted, String>::new();
+    let mut seen = SeenRecords::default();
     loop {
         sleep(INTERVAL).await;
         let failing = failing(context, &known.borrow().records);
-        seen.retain(|it, _| failing.binary_search(it).is_ok());
+        seen.0.retain(|it, _| failing.binary_search(it).is_ok());
         for (wanted, current) in look_up_all(context, failing).await {
-            let before = seen.entry(wanted.clone()).or_insert_with(|| {
-                tracing::info!(
-                    name = wanted.name,
-                    "waiting for a change of the DNS records"
-                );
-                current.clone()
-            });
+            let Some(current) = seen.changed(&wanted, current) else {
+                continue;
+            };
             let decide = |records: &Records| retry(&wanted.name, records, &current, now());
-            if *before == current || decide(&known.borrow().records).is_none() {
+            if decide(&known.borrow().records).is_none() {
                 continue;
             }
             let change = |records: &Records| {
@@ -57,7 +71,7 @@ pub(super) async fn run(context: &Context, known: watch::Receiver<Known>) -> Inf
                     tracing::warn!(name = wanted.name, %error, "cannot end the ACME backoff")
                 }
             }
-            *before = current;
+            seen.0.insert(wanted, Some(current));
         }
     }
 }
@@ -85,20 +99,18 @@ fn failing(context: &Context, records: &Records) -> Vec<Wanted> {
     failing
 }
 
-/// Leaves out the names whose lookup fails.
-async fn look_up_all(context: &Context, names: Vec<Wanted>) -> Vec<(Wanted, String)> {
+/// A name whose lookup fails has no digest.
+async fn look_up_all(context: &Context, names: Vec<Wanted>) -> Vec<(Wanted, Option<String>)> {
     let (mut resolver, mut lookups) = (None, JoinSet::new());
     for wanted in names {
         let resolver = resolver.get_or_insert_with(|| context.resolver()).clone();
         lookups.spawn(async move {
-            let digest = timeout(LOOKUP_TIMEOUT, look_up(&resolver, &wanted.name))
-                .await
-                .ok()??;
-            Some((wanted, digest))
+            let digest = timeout(LOOKUP_TIMEOUT, look_up(&resolver, &wanted.name)).await;
+            (wanted, digest.ok().flatten())
         });
         sleep(SPACING).await;
     }
-    lookups.join_all().await.into_iter().flatten().collect()
+    lookups.join_all().await
 }
 
 /// A digest of the records that lead the CA to a name's challenge.
@@ -162,6 +174,23 @@ mod tests {
             }
         }
         count
+    }
+
+    #[test]
+    fn a_name_that_starts_to_resolve_has_changed() {
+        let wanted = Wanted {
+            name: "*.k8s.example.org".to_owned(),
+            tenant: OPERATOR.into(),
+            owner: None,
+            served: None,
+        };
+        let changes = |lookups: [Option<&str>; 3]| {
+            let mut seen = SeenRecords::default();
+            lookups.map(|it| seen.changed(&wanted, it.map(str::to_owned)).is_some())
+        };
+        assert_eq!(changes([None, None, Some("a")]), [false, false, true]);
+        assert_eq!(changes([Some("a"), None, Some("a")]), [false; 3]);
+        assert_eq!(changes([Some("a"), None, Some("b")]), [false, false, true]);
     }
 
     #[test]

@@ -5,7 +5,6 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crate::route::RouteTable;
-use crate::tls::FIRST_CERTIFICATE;
 use crate::wire::host::NormalizedHost;
 
 /// Names of one kind that are told in a period, at most. None is told twice in one.
@@ -42,7 +41,7 @@ pub(super) fn log(name: &str, routes: &RouteTable) {
             tracing::warn!(
                 name,
                 tenant,
-                help = FIRST_CERTIFICATE,
+                help = "see its order at /acme on the admin address, or configure `acme`, or run `router init` to create test certificates",
                 "TLS handshake rejected: the host has a route but no certificate"
             );
         }

@@ -8,6 +8,7 @@ use agent::component::{Authority, Shared};
 use agent::layout;
 use anyhow::{Context as _, Result};
 use config::router::RouterConfig;
+use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use registry_client::Proof;
 use serde_json::Value;
 
@@ -70,8 +71,13 @@ fn acme_error(zone: &str) -> Option<String> {
         .as_array()?
         .iter()
         .find(|it| it["name"] == wildcard && it["state"] != "valid")?;
+    let next_attempt = own["next_attempt"].as_u64().map(|seconds| {
+        let time = rfc3339_seconds(from_unix_seconds(seconds));
+        format!(", and is repeated at {time} or when the zone's DNS records change")
+    });
     Some(format!(
-        "the order of {wildcard} has failed: {}",
+        "the order of {wildcard} has failed{}: {}",
+        next_attempt.unwrap_or_default(),
         own["error"].as_str().or(status["error"].as_str())?
     ))
 }
