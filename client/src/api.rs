@@ -1,5 +1,7 @@
 //! Calls the broker's tenant API.
 
+use std::error::Error;
+use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -45,6 +47,16 @@ pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
         .downcast_ref::<Refusal>()
         .is_some_and(|it| it.status.is_server_error() || it.status == StatusCode::TOO_MANY_REQUESTS)
         || error.downcast_ref::<reqwest::Error>().is_some()
+}
+
+fn has_unknown_issuer(error: &(dyn Error + 'static)) -> bool {
+    let unknown_issuer = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+    // `source` of an I/O error skips the error that it wraps.
+    let cause = match error.downcast_ref::<io::Error>() {
+        Some(io_error) => io_error.get_ref().map(|inner| inner as &dyn Error),
+        None => error.source(),
+    };
+    error.downcast_ref() == Some(&unknown_issuer) || cause.is_some_and(has_unknown_issuer)
 }
 
 /// A broker's address, as a user writes it or copies it from the console.
@@ -152,11 +164,16 @@ impl Api {
 
     async fn exchange<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T> {
         let (server, unreachable) = (&self.server, || format!("cannot reach {}", self.server));
-        let response = request
-            .send()
-            .await
-            .map_err(reqwest::Error::without_url)
-            .with_context(unreachable)?;
+        let response = request.send().await.map_err(|error| {
+            let context = match has_unknown_issuer(&error) {
+                true => format!(
+                    "{}; if its certificate is from a private CA, log in with --ca FILE",
+                    unreachable()
+                ),
+                false => unreachable(),
+            };
+            anyhow::Error::new(error.without_url()).context(context)
+        })?;
         let (status, body) = (
             response.status(),
             response.bytes().await.with_context(unreachable)?,

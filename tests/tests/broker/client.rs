@@ -90,6 +90,16 @@ fn an_interrupted_create_is_rerun_and_ends_with_a_context_beside_the_others() {
 }
 
 #[test]
+fn a_login_without_the_private_ca_names_the_option() {
+    let broker = Broker::start(json!({}));
+    let login = format!(
+        "echo x | gatehouse login {} --account acme --password-stdin",
+        broker.address()
+    );
+    Machine::new(&broker).fails(&login, "log in with --ca FILE");
+}
+
+#[test]
 fn a_cluster_is_scaled_upgraded_deleted_and_undeleted_and_nothing_is_destroyed_unasked() {
     let broker = Broker::start(json!({}));
     let machine = Machine::logged_in(&broker);
