@@ -74,9 +74,12 @@ pub(super) fn describe(applications: &Applications) -> String {
                 volume.claim.clone(),
                 used,
                 format!("{} %", volume.percent()),
+                volume
+                    .inodes_percent
+                    .map_or("-".to_owned(), |percent| format!("{percent} %")),
             ]
         });
-        parts.push(table(["VOLUME", "USED", "FULL"], rows));
+        parts.push(table(["VOLUME", "USED", "FULL", "INODES USED"], rows));
     }
     parts.extend(unready.iter().map(workload));
     if *truncated {

@@ -62,15 +62,19 @@ fn of_full_volumes(cluster: &Cluster) -> impl Iterator<Item = String> {
 
 fn of_full_volume(volume: &VolumeUsage) -> Option<String> {
     let inodes_percent = u64::from(volume.inodes_percent.unwrap_or(0));
-    let state = if volume.percent() >= FULL_PERCENT {
-        format!("is {} % full", volume.percent())
+    let (state, growth) = if volume.percent() >= FULL_PERCENT {
+        (format!("is {} % full", volume.percent()), "")
     } else if inodes_percent >= FULL_PERCENT {
-        format!("has {inodes_percent} % of the files that it can hold")
+        let state = format!(
+            "has used {inodes_percent} % of its inodes, which limit the number of its files"
+        );
+        // ext4 gets inodes only with a new block group.
+        (state, " by at least 128Mi")
     } else {
         return None;
     };
     Some(format!(
-        "the volume of {} {state}: delete files, or raise the claim's `spec.resources.requests.storage` and follow its events",
+        "the volume of {} {state}: delete files, or raise the claim's `spec.resources.requests.storage`{growth} and follow its events",
         volume.claim
     ))
 }
@@ -200,7 +204,7 @@ mod tests {
         assert!(
             notice(Some(2), Some(99))
                 .unwrap()
-                .contains("99 % of the files")
+                .contains("99 % of its inodes")
         );
     }
 }

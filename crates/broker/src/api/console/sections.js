@@ -114,7 +114,7 @@ export function volumes(context, list, isStale) {
     const [newest] = it.restore_points;
     const restore = newest && canChange(context) && button("Restore", () => actions.restore(context, it), { of: it.claim });
     const usage = context.cluster.applications?.volumes.find(({ claim }) => claim === it.claim);
-    const used = usage && meter(`Use of ${it.claim}`, Math.max(usage.used_bytes / usage.capacity_bytes, (usage.space_percent ?? 0) / 100), `${size(usage.used_bytes)} of ${size(usage.capacity_bytes)}`);
+    const used = usage && meter(`Use of ${it.claim}`, Math.max(usage.used_bytes / usage.capacity_bytes, (usage.space_percent ?? 0) / 100, (usage.inodes_percent ?? 0) / 100), `${size(usage.used_bytes)} of ${size(usage.capacity_bytes)}`);
     return [it.claim, it.node ?? (usage ? "Unknown" : "None"), used, newest ? `${it.restore_points.length}, the newest from ${moment(newest.time)}` : "None", h("div", { class: "row" }, restore)];
   });
   return [
