@@ -4,7 +4,7 @@ use super::{Problem, Reporter, notices, verb};
 use crate::decisions::health;
 use crate::decisions::schedule::{self, Task};
 use crate::decisions::{limits, volumes};
-use crate::model::clock::{DAY, Millis};
+use crate::model::clock::{DAY, Millis, after};
 use crate::model::record::{
     Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, UpgradeState,
 };
@@ -74,6 +74,15 @@ impl Reporter<'_> {
                         ..problem("health", 0, message)
                     });
                 }
+            }
+            let replace_after = self.at.config.maintenance.replace_after;
+            let without_api = cluster.health.as_ref().and_then(|it| it.unknown_since);
+            if without_api.is_some_and(|since| after(since, replace_after) <= self.at.now) {
+                let text = format!(
+                    "no API server responds, so the broker replaces no host: if the only master or most masters are lost for good, run `provisioner fleet delete {0} --skip-backup`, and then `provisioner fleet undelete {0}`",
+                    cluster.name
+                );
+                problems.push(problem("replace", 0, &text));
             }
             if limits::are_most_workers_down(cluster, &cluster.shape) {
                 problems.push(problem("replace", 0, "most workers are down, so none is replaced: revive them, or use `provisioner fleet replace`"));

@@ -74,6 +74,17 @@ fn an_upgrade_is_due_when_the_window_opens() {
 }
 
 #[test]
+fn a_cluster_whose_api_stays_down_names_the_restore() {
+    let names_restore = |down_for: Millis| {
+        let mut cluster = fixtures::running();
+        let health = cluster.health.get_or_insert_default();
+        (health.checked, health.unknown_since) = (MONDAY, Some(MONDAY - down_for));
+        sources(&cluster, MONDAY).contains(&"replace".to_owned())
+    };
+    assert_eq!([60_000, 600_000].map(names_restore), [false, true]);
+}
+
+#[test]
 fn a_check_that_is_overdue_or_from_the_future_is_a_problem() {
     for (now, state, problems) in [
         (MONDAY, "healthy", 0),

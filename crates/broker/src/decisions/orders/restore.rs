@@ -61,6 +61,11 @@ pub(crate) fn undelete(
             cluster.name
         ))
     };
+    if cluster.operation.is_doing(OperationKind::Delete) {
+        return Err(refuse(
+            "it is still being deleted, so try again when that has finished",
+        ));
+    }
     if !matches!(cluster.phase, Phase::Deleted | Phase::Failed)
         || cluster.operation.is_in_progress()
     {
