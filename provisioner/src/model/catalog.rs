@@ -166,6 +166,17 @@ impl Catalog {
         !lost.is_empty()
     }
 
+    /// The newest entry of a claim that was created with the same name after this entry's claim was deleted.
+    pub(crate) fn later_claim(&self, entry: &Entry) -> Option<&Entry> {
+        let is_later = |other: &&Entry| {
+            other.source.claim == entry.source.claim
+                && other.source.claim_uid != entry.source.claim_uid
+                && other.taken_seconds() > entry.taken_seconds()
+        };
+        let later = self.volumes.iter().filter(is_later);
+        later.max_by_key(|other| other.taken_seconds())
+    }
+
     /// A volume's snapshot. Static volumes reuse their names, and another claim must not get the files.
     pub(crate) fn entry(&self, wanted: &Source) -> Option<&Entry> {
         let name = &wanted.location.volume;
@@ -205,7 +216,55 @@ impl Source {
     }
 }
 
+/// Says that a restored volume has the data of an earlier claim than the [later one](Catalog::later_claim), whose backup has this time.
+pub(crate) fn later_claim_notice(claim: &str, taken: &str) -> String {
+    format!(
+        "{claim} was deleted and created again after the cluster's backup, and has the earlier claim's data: for the later claim's data, restore the volume with --at {taken}"
+    )
+}
+
 /// Converts a time of RFC 3339 to seconds since 1970.
 pub(crate) fn parse_time(text: &str) -> Option<u64> {
     agent::storage::volume::seconds(text)?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use agent::storage::volume::Volume;
+    use serde_json::json;
+
+    use super::*;
+
+    fn entry(claim: &str, uid: &str, minute: u8) -> Entry {
+        let claim_ref = json!({"claimRef": {"namespace": "shop", "name": claim, "uid": uid}});
+        Entry {
+            source: Source::of(&Volume::new(uid, "w1", 1, 1 << 24, claim_ref)),
+            taken: format!("2027-01-04T20:{minute:02}:00Z"),
+            snapshot: String::new(),
+            bytes: 0,
+            digest: String::new(),
+            links: Vec::new(),
+            group: None,
+            generation: 0,
+        }
+    }
+
+    #[test]
+    fn only_a_newer_backup_of_another_claim_with_the_same_name_is_a_later_claim() {
+        let volumes = vec![
+            entry("db", "first", 10),
+            entry("db", "third", 30),
+            entry("db", "second", 20),
+            entry("logs", "only", 5),
+        ];
+        let catalog = Catalog {
+            volumes,
+            ..Catalog::default()
+        };
+        let later = |entry| catalog.later_claim(entry).map(|it| &*it.source.claim_uid);
+        assert_eq!(
+            Vec::from_iter(catalog.volumes.iter().map(later)),
+            [Some("third"), None, Some("third"), None]
+        );
+    }
 }

@@ -59,6 +59,50 @@ fn a_pipeline_runs_a_cluster_and_finds_the_causes_of_its_mistakes() {
     let delete = pipeline.shell("gatehouse delete shop --yes");
     platform.while_reimaging(|| delete.succeed()).unwrap();
     assert_eq!(platform.registered(&id).unwrap(), [""; 0]);
+    a_claim_that_was_created_again(&mut platform, &pipeline, &id);
+}
+
+/// The final backup has the first claim, and the cluster is lost after a restore point of the second.
+fn a_claim_that_was_created_again(platform: &mut Platform, user: &Person, id: &str) {
+    let undelete = |platform: &Platform| {
+        wait::until_ok("the undelete", || {
+            user.shell("gatehouse undelete shop; gatehouse use shop")
+                .succeed()
+        })
+        .unwrap();
+        platform.site.load_shop(&["h1"]).unwrap();
+    };
+    undelete(platform);
+    run(
+        user,
+        "kubectl delete statefulset ledger; kubectl delete pvc data-ledger-0",
+    );
+    let ledger = stateful("ledger", "web", "64Mi");
+    user.kubectl_with(&["apply", "-f", "-"], &ledger).unwrap();
+    wait::until_ok("the new claim", || {
+        user.in_pod("ledger-0", "touch /data/later; sync")
+    })
+    .unwrap();
+    run(user, "gatehouse volume backup shop");
+    platform.fleet(&["delete", id, "--skip-backup"]).unwrap();
+    let deletion = user.shell("gatehouse delete shop --yes");
+    platform.while_reimaging(|| deletion.run()).unwrap();
+    undelete(platform);
+    let shown = prints(
+        user,
+        "gatehouse show shop",
+        &["default/data-ledger-0 was deleted and created again"],
+    );
+    let (_, rest) = shown.split_once("with --at ").unwrap();
+    let time = rest.lines().next().unwrap();
+    run(
+        user,
+        &format!("gatehouse volume restore shop default/data-ledger-0 --at {time} --yes"),
+    );
+    wait::until_ok("the later data", || {
+        user.in_pod("ledger-0", "ls /data/later")
+    })
+    .unwrap();
 }
 
 fn the_broker_yields_to_the_router(platform: &Platform) {
@@ -171,9 +215,20 @@ fn workloads_and_volumes(user: &Person, app: &str) {
         "the volume of default/data-ledger-0 is",
         "the volume of default/data-notes-0 is",
         "% full",
-        "the volume of default/data-spool-0 ",
+        "the volume of default/data-spool-0 has used 100 % of its inodes",
     ];
     eprintln!("{}", prints(user, "gatehouse show shop", &notices));
+    // The notice's advice.
+    run(
+        user,
+        r#"kubectl patch pvc data-spool-0 -p '{"spec": {"resources": {"requests": {"storage": "144Mi"}}}}'"#,
+    );
+    wait::until_ok("room for another file", || {
+        user.kubectl(&["delete", "pod", "spool-0"])?;
+        user.kubectl(&["rollout", "status", "statefulset/spool"])?;
+        user.in_pod("spool-0", "touch /data/another")
+    })
+    .unwrap();
     run(user, "kubectl delete statefulset notes spool");
     run(user, "kubectl delete deployment worker");
 }

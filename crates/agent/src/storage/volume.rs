@@ -41,6 +41,8 @@ pub const BACKUP_ERROR: &str = "storage.gatehouse/backup-error";
 pub const RESTORED: &str = "storage.gatehouse/restored";
 /// The annotation with the time of the backup that was restored.
 pub const RESTORED_FROM: &str = "storage.gatehouse/restored-from";
+/// The annotation with the time of a later claim's newest backup, if a cluster's restore has brought back an earlier claim of that name.
+pub const LATER_CLAIM: &str = "storage.gatehouse/later-claim";
 /// The annotation that is `false` for a volume without backups. It comes from the StorageClass's parameter `backup`.
 pub const BACKUP: &str = "storage.gatehouse/backup";
 /// The annotation that is `true` for a volume with snapshots. Its worker maintains it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent::storage::volume::{
-    BACKED_UP, BACKUP_ERROR, HELD, Inventory, RESTORED, RESTORED_FROM, Volume,
+    BACKED_UP, BACKUP_ERROR, HELD, Inventory, LATER_CLAIM, RESTORED, RESTORED_FROM, Volume,
 };
 use config::roles::Role;
 use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
@@ -11,6 +11,7 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::backups::span;
+use crate::model::catalog::later_claim_notice;
 use crate::model::pki::DAY;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
 use crate::model::plan::{ClusterPart, View};
@@ -242,6 +243,10 @@ impl Report {
                 "the volume of {claim} was restored with its data as of {}",
                 rfc3339_seconds(from_unix_seconds(from.max(0)))
             ));
+            if volume.time(LATER_CLAIM).is_some_and(|later| later > from) {
+                let taken = volume.annotation(LATER_CLAIM).unwrap_or_default();
+                self.notices.push(later_claim_notice(&claim, taken));
+            }
         }
         let image = inventory.and_then(|it| it.image(&volume.location));
         self.items.push(Item {

@@ -135,7 +135,10 @@ impl Recovery<'_> {
                 site.environment.notice(&format!("warning: the volume of {claim} has no data: restore it with --claim, or delete the claim"));
             }
         }
-        restore(site, &view, transfers, self.undo).map(drop)
+        restore(site, &view, transfers.clone(), self.undo)?;
+        transfers
+            .iter()
+            .try_for_each(|it| transfer::announce_later_claim(site, it))
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) use self::pods::hold;
 use self::pods::{Stop, TIMEOUT, delete_pods, patch, resume, stop_pods};
 use crate::host::site::Site;
 use crate::host::wait::unless;
-use crate::model::catalog::Entry;
+use crate::model::catalog::{Entry, later_claim_notice};
 use crate::model::error::Error;
 use crate::model::plan::placement::{Origin, Transfer};
 use crate::phases::{nodes, removal};
@@ -246,6 +246,23 @@ fn restored(entry: &Entry) -> Map<String, Value> {
         .into_iter()
         .map(|(key, time)| (key.to_owned(), json!(time)))
         .collect()
+}
+
+/// Tells the operator and the tenant if a restored volume's claim was deleted and created again before the cluster was lost.
+///
+/// The earlier claim's data is the one that fits the restored objects, such as a Secret with the database's password.
+pub(crate) fn announce_later_claim(site: &Site<'_>, transfer: &Transfer) -> Result<()> {
+    let Origin::Backup(backup, entry) = &transfer.from else {
+        return Ok(());
+    };
+    let Some(later) = backup.catalog.later_claim(entry) else {
+        return Ok(());
+    };
+    let volume = &transfer.volume;
+    let warning = later_claim_notice(&volume.claim(), &later.taken);
+    site.environment.notice(&format!("warning: {warning}"));
+    let annotations = json!({"metadata": {"annotations": {volume::LATER_CLAIM: later.taken}}});
+    patch(site, volume.name(), &annotations)
 }
 
 /// Tells the operator and the tenant how old the data is.
