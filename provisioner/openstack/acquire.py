@@ -49,7 +49,7 @@ class Acquisition:
 
     @cached_property
     def zones(self) -> list[str]:
-        return rank_zones(self.request.zones(), usable_zones(self.settings.zones, available_zones(self.cloud)))
+        return rank_zones(self.request.texts("zones"), usable_zones(self.settings.zones, available_zones(self.cloud)))
 
     def run(self) -> Json:
         for _ in polls(TIMEOUT_SECONDS):
@@ -129,6 +129,7 @@ class Acquisition:
             "zone": host.zone or None,
             "sizes": self.flavors.sizes_for(host.flavor),
             "cloud_init": True,
+            "location": self.cloud.location(),
         }
 
 

@@ -42,7 +42,7 @@ class Inspection:
     image: Json = field(default_factory=lambda: {"min_disk": 0, "min_ram": 0})
 
     def run(self) -> None:
-        parts: list[Callable[[], None]] = [self.read_image, self.flavors, self.network, self.zones, self.security_groups, self.quotas]
+        parts: list[Callable[[], None]] = [self.credentials, self.read_image, self.flavors, self.network, self.zones, self.security_groups, self.quotas]
         for part in parts:
             try:
                 part()
@@ -51,6 +51,17 @@ class Inspection:
             except Failure as failure:
                 if str(failure) not in self.problems:
                     self.problems.append(str(failure))
+
+    def credentials(self) -> None:
+        entry, path = self.cloud.entry(), self.settings.clouds
+        if entry.get("cacert") and not self.settings.ca:
+            self.problems.append(f"the brokers' hosts do not get the file that `cacert` in {path} names: name it in `openstack.ca`")
+        if entry.get("cert"):
+            self.problems.append(f"the brokers' hosts do not get the client certificate that {path} names: use an endpoint that needs none")
+        if not self.cloud.verifies_certificates():
+            self.warnings.append(f"{path} turns off the verification of certificates: remove that, and name the cloud's CA in `openstack.ca`")
+        if set(self.cloud.roles()) == {"reader"}:
+            self.problems.append("the credentials have only the role `reader`: give them the role `member` in the project")
 
     def read_image(self) -> None:
         self.image = find_image(self.cloud, self.settings)
@@ -127,4 +138,6 @@ class Inspection:
 def admits_ssh(rule: Json) -> bool:
     is_tcp = rule["protocol"] in (None, "tcp", "6")
     has_port = (rule["port_range_min"] or 0) <= 22 <= (rule["port_range_max"] or 65535)
-    return (rule["direction"], rule["ethertype"]) == ("ingress", "IPv4") and is_tcp and has_port
+    # A rule for the members of its own group admits the tenants' servers, and no broker.
+    is_internal = rule.get("remote_group_id") == rule["security_group_id"]
+    return (rule["direction"], rule["ethertype"]) == ("ingress", "IPv4") and is_tcp and has_port and not is_internal

@@ -67,6 +67,29 @@ class Cloud:
         """The time by the cloud's clock, which its timestamps can be compared with."""
         return time.time() + self._clock_offset_seconds
 
+    def location(self) -> str:
+        """Where its servers are. Other credentials do not see them."""
+        region = self._region.get_region_name(NOVA.catalog_type) or self._nova_region()
+        return f"the project {self.project} in the region {region}"
+
+    def _nova_region(self) -> str:
+        """The region of the catalog's endpoint that the SDK takes if the clouds file names none."""
+        catalog = self._session.auth.get_access(self._session).service_catalog
+        endpoint = catalog.endpoint_data_for(service_type=NOVA.catalog_type, interface=self._region.get_interface(NOVA.catalog_type) or "public")
+        return str(endpoint.region_name)
+
+    def entry(self) -> Json:
+        """The cloud's entry in the clouds file."""
+        return dict(self._region.config)
+
+    def verifies_certificates(self) -> bool:
+        return bool(self._session.verify)
+
+    def roles(self) -> list[str]:
+        """Those of the token. Not every kind of authentication knows them."""
+        get_access = getattr(self._session.auth, "get_access", None)
+        return list(get_access(self._session).role_names) if get_access else []
+
     def get(self, service: Service, path: str, **query: str) -> Json:
         return self._request(service, "GET", path, query, None)
 
@@ -127,7 +150,8 @@ class Cloud:
             token = str(self._session.get_token())
             self.project = self._session.get_project_id()
         except (exceptions.SSLError, OSError) as error:
-            raise Failure(f"the TLS connection to Keystone failed ({error}): name the CA of its certificate in the field `ca`") from None
+            advice = f"check that {self._settings.ca} has the CA of its certificate as PEM" if self._settings.ca else "name the CA of its certificate in `openstack.ca`"
+            raise Failure(f"the TLS connection to Keystone failed ({excerpt(str(error))}): {advice}") from None
         except exceptions.ClientException as error:
             status = getattr(error, "http_status", 0)
             if status not in (400, 401, 403, 404):

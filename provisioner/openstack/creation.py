@@ -9,7 +9,7 @@ from holdings import delete_port
 from lookups import find_image, find_network
 from protocol import Request
 from security_groups import ensure_groups
-from servers import HOST_KEY, KEY, PORT
+from servers import HOST_KEY, KEY, PORT, Port
 from settings import Settings
 from tags import Scope
 
@@ -42,7 +42,7 @@ def create_server(cloud: Cloud, settings: Settings, request: Request, blueprint:
         "user_data": request.encoded_user_data(),
         "config_drive": True,
     }
-    port_id = create_port(cloud, settings, scope, blueprint.network_id)
+    port_id = create_usable_port(cloud, settings, scope, blueprint.network_id, request.texts("reserved_addresses"))
     server |= {"networks": [{"port": port_id}], "metadata": {**metadata, PORT: port_id}}
     try:
         return str(cloud.post(NOVA, "/servers", {"server": server})["server"]["id"])
@@ -56,7 +56,16 @@ def create_server(cloud: Cloud, settings: Settings, request: Request, blueprint:
         raise Failure(f"the server of {scope.key} cannot be created, because {error}: run `provisioner platform check`") from None
 
 
-def create_port(cloud: Cloud, settings: Settings, scope: Scope, network_id: str) -> str:
+def create_usable_port(cloud: Cloud, settings: Settings, scope: Scope, network_id: str, reserved_addresses: list[str]) -> str:
+    """A port that gets the address of a lost node stays until the acquisition ends, so that the next port gets another."""
+    for _ in range(len(reserved_addresses) + 1):
+        port = create_port(cloud, settings, scope, network_id)
+        if port.ipv4_address not in reserved_addresses:
+            return port.id
+    raise Undecided(f"each port of {scope.key} has got the address of another node: try again")
+
+
+def create_port(cloud: Cloud, settings: Settings, scope: Scope, network_id: str) -> Port:
     try:
         port = {
             "network_id": network_id,
@@ -64,7 +73,7 @@ def create_port(cloud: Cloud, settings: Settings, scope: Scope, network_id: str)
             "description": scope.port_description(),
             "security_groups": ensure_groups(cloud, settings),
         }
-        return str(cloud.post(NEUTRON, "/ports", {"port": port})["port"]["id"])
+        return Port.parse(cloud.post(NEUTRON, "/ports", {"port": port})["port"])
     except Rejected as error:
         if error.kind == "OverQuota":
             raise NoCapacity(f"the project's quota has no room for {scope.key}, because {error}: have it raised") from None

@@ -31,7 +31,8 @@ def load_region(settings: Settings) -> Any:
     except Exception as error:
         # Only this message is known to hold nothing but the names of fields.
         reason = str(error) if type(error).__name__ == "MissingRequiredOptions" else type(error).__name__
-        raise Failure(f"the cloud {name} in {path} is unusable ({reason}): correct its entry") from None
+        advice = "check that its `auth` has every field, including the password or `application_credential_secret`"
+        raise Failure(f"the cloud {name} in {path} is unusable ({reason}): {advice}") from None
 
 
 def choose_cloud(settings: Settings, names: list[str]) -> str:

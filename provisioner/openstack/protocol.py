@@ -41,11 +41,11 @@ class Request:
             raise InvalidCall(f"the request has the unknown size {size}: use {', '.join(SIZES)}")
         return size
 
-    def zones(self) -> list[str]:
-        zones = self.fields.get("zones") or []
-        if not (isinstance(zones, list) and all(isinstance(it, str) for it in zones)):
-            raise InvalidCall("the request has no valid `zones`: give a list of names")
-        return zones
+    def texts(self, name: str) -> list[str]:
+        values = self.fields.get(name) or []
+        if not (isinstance(values, list) and all(isinstance(it, str) for it in values)):
+            raise InvalidCall(f"the request has no valid `{name}`: give a list of names")
+        return values
 
     def encoded_user_data(self) -> str:
         text = self.fields.get("user_data")

@@ -20,6 +20,7 @@ def list_hosts(cloud: Cloud, settings: Settings, request: Request) -> Json:
     return {
         "hosts": [{"key": key, "id": ids[key]} for key in sorted(ids)],
         "zones": usable_zones(settings.zones, available_zones(cloud)),
+        "stopped": sorted(it.key for it in holdings.servers if it.is_stopped()),
     }
 
 
@@ -34,6 +35,9 @@ def ids_by_key(holdings: Holdings, now: float) -> dict[str, str]:
 def release(cloud: Cloud, settings: Settings, request: Request) -> Json:
     """Goes by the key alone, and returns only once it has seen that nothing is left."""
     scope = Scope(settings.owner, request.text("cluster"), request.text("key"))
+    location = request.fields.get("location")
+    if location and location != cloud.location():
+        raise Failure(f"the server of {scope.key} is in {location}, but the credentials are for {cloud.location()}: correct `openstack.clouds`")
     deletions: list[str] = []
     for _ in polls(TIMEOUT_SECONDS):
         holdings = Holdings.find(cloud, scope)

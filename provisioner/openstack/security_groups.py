@@ -4,7 +4,7 @@ The project's `default` group is never used, because it would admit tenants to e
 """
 
 from cloud import NEUTRON, Cloud, Json
-from failures import Rejected, Undecided
+from failures import Failure, Rejected, Undecided
 from lookups import filter_for, only_one
 from settings import Settings
 from tags import tag
@@ -15,7 +15,10 @@ def find_named_groups(cloud: Cloud, settings: Settings) -> list[Json]:
     for name in settings.security_groups:
         matches = cloud.get_all(NEUTRON, "/security-groups", "security_groups", **filter_for(name))
         own = [it for it in matches if it["project_id"] == cloud.project]
-        groups.append(only_one("security group", name, "security_groups", own or matches))
+        group = only_one("security group", name, "security_groups", own or matches)
+        if group["name"] == "default":
+            raise Failure("the security group default would admit tenants to every server in it: remove it from `openstack.security_groups`")
+        groups.append(group)
     return groups
 
 

@@ -54,6 +54,9 @@ class Server:
     def is_leaving(self) -> bool:
         return self.task in ("deleting", "soft-deleting")
 
+    def is_stopped(self) -> bool:
+        return self.status == "SHUTOFF" and self.task is None
+
     def build_failure(self, now: float) -> str | None:
         """Why it will never run."""
         if self.has_run:

@@ -44,6 +44,8 @@ enum OpenStackCommand {
     Acquire,
     /// Provider protocol: list a cluster's servers
     List,
+    /// Provider protocol: power on stopped servers
+    Start,
     /// Provider protocol: resize a server
     Resize,
     /// Provider protocol: delete a server and its port
@@ -74,6 +76,7 @@ pub(super) fn run(args: &OpenStackArgs) -> Result<u8> {
         }
         OpenStackCommand::Acquire => "acquire",
         OpenStackCommand::List => "list",
+        OpenStackCommand::Start => "start",
         OpenStackCommand::Resize => "resize",
         OpenStackCommand::Release => "release",
     };

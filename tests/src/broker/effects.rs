@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 use super::state::{Cluster, Host, Lane, Node, State, Verb};
 use super::world::{Call, Moment, failure};
 
+/// Where the provider says that its machines are.
+const LOCATION: &str = "the simulation";
+
 /// The only address at which a router is.
 const ROUTER: &str = "192.0.2.200";
 
@@ -51,6 +54,7 @@ impl Call<'_> {
         let response = match self.verb {
             Verb::Acquire => self.acquire(),
             Verb::List => Ok(self.list()),
+            Verb::Start => self.start(),
             Verb::Resize => self.resize(),
             Verb::Release => self.release(node),
             Verb::Apply => self.apply(None),
@@ -98,7 +102,13 @@ impl Call<'_> {
             is_down: false,
             claims: Vec::new(),
         });
-        Ok(json!({"id": host.address, "address": host.address, "zone": host.zone}))
+        let mut response = json!({"id": host.address, "address": host.address, "zone": host.zone});
+        if state.creates_machines {
+            response["cloud_init"] = json!(true);
+            response["location"] = json!(LOCATION);
+            response["host_key"] = json!("ssh-ed25519 AAAAkey");
+        }
+        Ok(response)
     }
 
     fn list(&self) -> Value {
@@ -106,7 +116,19 @@ impl Call<'_> {
         let keys = state.hosts_of(self.cluster).into_iter();
         let keys = keys.map(|it| self.key(it));
         let hosts = keys.map(|key| json!({"id": state.hosts[&key].address, "key": key}));
-        json!({"hosts": hosts.collect::<Vec<_>>(), "zones": state.zones})
+        json!({"hosts": hosts.collect::<Vec<_>>(), "zones": state.zones, "stopped": state.stopped})
+    }
+
+    fn start(&self) -> Outcome {
+        let state = &mut *self.world.state();
+        let keys = self.request["keys"].as_array().into_iter().flatten();
+        for key in keys.filter_map(Value::as_str) {
+            match state.hosts.get_mut(key) {
+                Some(host) if state.stopped.remove(key) => host.is_down = false,
+                _ => return Err(self.violation(state, "the host is not stopped")),
+            }
+        }
+        Ok(Value::Null)
     }
 
     fn resize(&self) -> Outcome {
@@ -123,6 +145,9 @@ impl Call<'_> {
         let cluster = state.clusters.get(self.cluster);
         if cluster.is_some_and(|it| it.nodes.contains_key(node)) {
             return Err(self.violation(state, &format!("{node} is still a node")));
+        }
+        if state.creates_machines && self.text("location") != LOCATION {
+            return Err(self.violation(state, "the request lacks the host's location"));
         }
         if state.hosts.remove(&key).is_some() {
             state.released.insert(key);

@@ -7,13 +7,14 @@ use config::cluster::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A call of the provider (the first four) or of the driver.
+/// A call of the provider (the first five) or of the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "the broker documents its calls")]
 pub enum Verb {
     Acquire,
     List,
+    Start,
     Resize,
     Release,
     Apply,
@@ -45,6 +46,10 @@ pub struct State {
     pub capacity: Option<usize>,
     /// The provider's zones. Each has room for any number of hosts.
     pub zones: Vec<String>,
+    /// Whether the provider says that it creates its hosts from the broker's cloud-init data.
+    pub creates_machines: bool,
+    /// The keys of the hosts that are down until the provider starts them.
+    pub stopped: BTreeSet<String>,
     /// Whether a node may be removed with volumes, or a cluster destroyed without a platform's delete or a final backup.
     pub allows_data_loss: bool,
     /// How many bytes each cluster adds to its tokens.

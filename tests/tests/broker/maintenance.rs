@@ -74,6 +74,34 @@ fn old_backups_are_deleted_only_after_a_new_one_has_succeeded() {
 }
 
 #[test]
+fn a_stopped_machine_is_started_unless_its_cluster_is_paused() {
+    let broker = watchful();
+    broker.world.state().creates_machines = true;
+    let name = broker.client().create("a", "single");
+    let listings = broker.world.state().count(Verb::List, &name);
+    several_checks(&broker, &name);
+    assert_eq!(broker.world.state().count(Verb::List, &name), listings);
+
+    assert!(broker.fleet(&format!("pause {name}")).0);
+    {
+        let mut state = broker.world.state();
+        let (key, host) = state.hosts.iter_mut().next().unwrap();
+        host.is_down = true;
+        state.stopped = [key.clone()].into();
+    }
+    several_checks(&broker, &name);
+    assert_eq!(broker.world.state().count(Verb::Start, &name), 0);
+    assert!(broker.fleet(&format!("resume {name}")).0);
+    broker.world.wait("the start", |it| it.stopped.is_empty());
+    several_checks(&broker, &name);
+    let calls = [Verb::Start, Verb::Acquire].map(|verb| broker.world.state().count(verb, &name));
+    assert_eq!(calls, [1, 1]);
+    broker.client().deprovision("a").expect(202);
+    broker.client().wait("a");
+    broker.world.wait("the release", |it| it.hosts.is_empty());
+}
+
+#[test]
 fn dead_workers_are_replaced_unless_most_are_down() {
     let broker = watchful();
     let api = broker.client();

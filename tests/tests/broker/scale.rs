@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use harness::broker::Broker;
+use harness::broker::{Action, Broker, Verb, until};
 use serde_json::{Value, json};
 
 use crate::maintenance::watchful;
@@ -71,4 +71,35 @@ fn two_dead_masters_of_five_are_replaced_in_their_zones() {
         state.has_exactly(&name, 7) && state.hosts_of(&name)[..5] == masters
     });
     assert_eq!(spread(&broker, "master"), [1, 2, 2]);
+}
+
+#[test]
+fn an_order_that_is_deleted_or_lacks_capacity_starts_no_further_acquisition() {
+    let broker = with_largest_plan();
+    let client = broker.client();
+    let acquisitions = |name: &str| broker.world.state().count(Verb::Acquire, name);
+    let held = broker
+        .world
+        .hook(|step| match step.node.contains("worker") {
+            true if step.verb == Verb::Acquire => Action::Wait,
+            _ => Action::Proceed,
+        });
+    let name = client
+        .provision("a", "large", json!({"workers": 60}))
+        .cluster();
+    until("the parallel calls", || {
+        (acquisitions(&name) == 5 + 16).then_some(())
+    });
+    client.deprovision("a").expect(202);
+    drop(held);
+    client.wait("a");
+    assert!(acquisitions(&name) < 5 + 60);
+    assert_eq!(broker.world.state().hosts.len(), 0);
+
+    broker.world.state().capacity = Some(5);
+    let name = client
+        .provision("b", "large", json!({"workers": 60}))
+        .cluster();
+    assert_eq!(client.wait("b")["state"], "failed");
+    assert!(acquisitions(&name) <= 5 + 16);
 }

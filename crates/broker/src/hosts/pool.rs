@@ -128,6 +128,7 @@ impl Pool {
             Ok(Listing {
                 hosts: leases.list(&request.cluster),
                 zones: leases.zones(),
+                stopped: Vec::new(),
             })
         })
     }

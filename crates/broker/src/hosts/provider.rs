@@ -1,5 +1,8 @@
 //! The host provider protocol: `COMMAND VERB`, with a JSON request on standard input and a JSON response on standard output.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use config::broker::Program;
 use config::plans::Size;
 use config::roles::Role;
@@ -20,6 +23,8 @@ pub const OVER_QUOTA: u8 = 122;
 const MAX_ID_BYTES: usize = 1024;
 const MAX_ZONE_BYTES: usize = 255;
 const MAX_ZONES: usize = 100;
+/// A health check waits for the calls that start hosts, so they get less time than the others.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The request of `acquire`. The same key always yields the same host, until it is released.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +46,9 @@ pub struct Acquire {
     /// The zones of the provider's [`Listing`], in order of preference.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<String>,
+    /// The addresses of the cluster's other hosts. A new machine must not get one, even if that host no longer exists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reserved_addresses: Vec<IpAddr>,
     /// What a new machine should boot with. It is different in each request, also for the same key.
     #[serde(flatten)]
     pub cloud_config: Option<CloudConfig>,
@@ -61,6 +69,18 @@ pub struct Listing {
     /// The failure domains in which the provider can supply hosts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<String>,
+    /// The keys of the hosts that are powered off. A provider that lists any has the verb `start`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped: Vec<String>,
+}
+
+/// The request of `start`. It creates nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The keys of the hosts to power on.
+    pub keys: Vec<String>,
 }
 
 /// A host in a [`Listing`].
@@ -100,6 +120,9 @@ pub struct Release {
     /// Why it is unfit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The host's `location`. A provider that looks elsewhere today must fail, because it would take the host for gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
 }
 
 /// `condition` of a [`Release`].
@@ -133,6 +156,14 @@ impl Provider<'_> {
         }
         if host.zone.as_ref().is_some_and(|zone| !is_zone(zone)) {
             let reason = format!("zone must have 1 to {MAX_ZONE_BYTES} bytes");
+            return Err(unusable("acquire", reason));
+        }
+        if host
+            .location
+            .as_ref()
+            .is_some_and(|it| it.len() > MAX_ID_BYTES)
+        {
+            let reason = format!("location must have at most {MAX_ID_BYTES} bytes");
             return Err(unusable("acquire", reason));
         }
         if host.cloud_init {
@@ -171,6 +202,22 @@ impl Provider<'_> {
                 .is_some_and(|it| it.starts_with('-'))
         });
         Ok(hosts)
+    }
+
+    /// Starts those of the request's hosts that the provider lists as stopped, and returns their keys.
+    pub(crate) fn start_stopped(&self, request: &Start) -> Result<Vec<String>, Failure> {
+        let brief = Program {
+            timeout: self.0.timeout.min(START_TIMEOUT),
+            ..self.0.clone()
+        };
+        let provider = Provider(&brief);
+        let stopped = provider.listing(&request.cluster)?.stopped;
+        let mut request = request.clone();
+        request.keys.retain(|key| stopped.contains(key));
+        if !request.keys.is_empty() {
+            provider.call("start", &request)?;
+        }
+        Ok(request.keys)
     }
 
     pub(crate) fn resize(&self, request: &Resize) -> Result<(), Failure> {
@@ -223,7 +270,7 @@ mod tests {
                 .map(str::to_owned)
                 .into(),
             directory: ".".into(),
-            timeout: std::time::Duration::from_secs(60),
+            timeout: Duration::from_secs(60),
         }
     }
 

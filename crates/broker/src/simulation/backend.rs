@@ -10,7 +10,7 @@ use crate::decisions::gate::Permit;
 use crate::decisions::schedule::{Lane, Task};
 use crate::decisions::volumes;
 use crate::driver::{BackupReport, BackupRules, Context, NodeFacts, Report, VolumeChange};
-use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize};
+use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize, Start};
 use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Cluster, Rollout, Subject};
@@ -173,6 +173,10 @@ impl Backend for Simulated<'_> {
                 id: key.clone(),
             })
             .collect())
+    }
+
+    fn start_stopped(&self, _: &Start) -> Result<Vec<String>, Failure> {
+        unreachable!("the simulated provider creates no host from cloud-init data")
     }
 
     fn resize(&self, _: &Resize) -> Result<(), Failure> {

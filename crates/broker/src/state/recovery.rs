@@ -375,6 +375,7 @@ impl<'a> Recovery<'a> {
                     size: Size::Small,
                     tenant_limit: None,
                     zones: Vec::new(),
+                    reserved_addresses: Vec::new(),
                     cloud_config: None,
                 }).with_context(|| format!(
                     "the provider lists the host {}, but does not return it (if it was never finished, release it with the provider, and try again)",

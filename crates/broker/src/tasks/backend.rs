@@ -7,7 +7,7 @@ use config::broker::{Release, Template};
 
 use crate::decisions::gate::Permit;
 use crate::driver::{BackupReport, BackupRules, Context, Report, VolumeChange};
-use crate::hosts::provider::{self, Acquire, Host, Listed, Resize};
+use crate::hosts::provider::{self, Acquire, Host, Listed, Resize, Start};
 use crate::model::failure::Failure;
 use crate::model::record::{Cluster, Rollout, Shape, Subject};
 use crate::model::situation::Situation;
@@ -37,6 +37,8 @@ pub(crate) trait Backend: Sync {
     fn await_first_boot(&self, hosts: &[(&str, &Host)]) -> Result<(), Failure>;
     fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure>;
     fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure>;
+    /// Powers on those of the hosts that are stopped, and returns their keys.
+    fn start_stopped(&self, request: &Start) -> Result<Vec<String>, Failure>;
     fn resize(&self, request: &Resize) -> Result<(), Failure>;
     fn release(&self, request: &provider::Release, permit: &Permit) -> Result<(), Failure>;
 

@@ -15,7 +15,9 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
         Chore::Reconfigure => rollout::run(session, chore, Subject::Settings),
         Chore::Maintain => rollout::run(session, chore, Subject::Hosts),
         Chore::Repair => converge::reconcile(session, "Repairing the cluster"),
-        Chore::Check => session.check().map(drop),
+        Chore::Check => session
+            .check()
+            .map(|report| hosts::start_stopped(session, &report)),
         Chore::Backup => backup::take(session, "Taking a backup").map(drop),
         Chore::VolumeBackup => backup::add_point(session, "Backing up the volumes", |it| {
             it.is_only_snapshots = true

@@ -1,6 +1,7 @@
-//! Acquires and releases the hosts of a cluster's slots.
+//! Acquires, starts and releases the hosts of a cluster's slots.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use config::roles::Role;
 
@@ -8,8 +9,8 @@ use super::session::Session;
 use crate::decisions::gate::{self, Asset, Refusal};
 use crate::decisions::schedule::Task;
 use crate::decisions::{limits, slots, zones};
-use crate::driver;
-use crate::hosts::provider::{Acquire, Condition, Listed, Release};
+use crate::driver::{self, Report};
+use crate::hosts::provider::{Acquire, Condition, Listed, Release, Start};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Cluster, KeptHost, Slot, SlotState, Stage};
@@ -37,10 +38,20 @@ pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
     let goes_first = |slot: &Slot| slot.role.is_master() || available.len() < 2;
     let (first, second): (Vec<_>, Vec<_>) =
         wanted.into_iter().partition(|(slot, _)| goes_first(slot));
+    let lacks_capacity = AtomicBool::new(false);
     [first, second].iter().try_for_each(|batch| {
         session.backend.each(batch.len(), &|index| {
             let (slot, zones) = &batch[index];
-            fill_slot(session, &cluster, slot, zones)
+            // The calls that wait for their turn would create machines only to have them released.
+            if session.job.is_cancelled() {
+                return Err(super::cancelled());
+            }
+            if session.job.task == Task::Order && lacks_capacity.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            fill_slot(session, &cluster, slot, zones).inspect_err(|failure| {
+                lacks_capacity.fetch_or(failure.kind == FailureKind::NoCapacity, Ordering::Relaxed);
+            })
         })
     })
 }
@@ -53,6 +64,7 @@ fn fill_slot(
 ) -> Result<(), Failure> {
     let role = slot.role;
     let tenant_limit = limits::tenant_hosts(cluster, &session.shape, role, &session.at());
+    let hosts = cluster.slots.iter().filter_map(|it| it.host.as_ref());
     let host = session.backend.acquire(&Acquire {
         cluster: cluster.name.clone(),
         key: cluster.key_of(&slot.name),
@@ -61,6 +73,7 @@ fn fill_slot(
         size: slot.initial_size,
         tenant_limit: Some(tenant_limit),
         zones: zones.to_vec(),
+        reserved_addresses: Vec::from_iter(hosts.map(|host| host.address)),
         cloud_config: None,
     });
     let host = host.map_err(|failure| match failure.kind {
@@ -96,6 +109,33 @@ pub(super) fn await_first_boot(session: &Session<'_>) -> Result<(), Failure> {
     }
     session.progress("Waiting for the new hosts to boot")?;
     session.backend.await_first_boot(&booting)
+}
+
+/// Has the provider power on the members that a check could not reach. A cloud leaves its servers off after a hypervisor's reboot.
+pub(super) fn start_stopped(session: &Session<'_>, report: &Report) {
+    let cluster = session.cluster();
+    if session.at().is_paused(&cluster) {
+        return;
+    }
+    // A check that could not run names no host.
+    let is_silent =
+        |slot: &&Slot| report.workers_down.is_none() || report.unreachable.contains(&slot.name);
+    let is_machine = |slot: &&Slot| slot.host.as_ref().is_some_and(|host| host.cloud_init);
+    let members = cluster.slots.iter().filter(|slot| slot.is_member());
+    let silent = members.filter(is_machine).filter(is_silent);
+    let request = Start {
+        cluster: cluster.name.clone(),
+        keys: Vec::from_iter(silent.map(|slot| cluster.key_of(&slot.name))),
+    };
+    if request.keys.is_empty() {
+        return;
+    }
+    match session.backend.start_stopped(&request) {
+        Ok(keys) if keys.is_empty() => {}
+        Ok(keys) => tracing::info!(cluster = cluster.name, ?keys, "started stopped hosts"),
+        // The next check tries again.
+        Err(error) => tracing::warn!(cluster = cluster.name, %error, "cannot start stopped hosts"),
+    }
 }
 
 /// Releases the hosts of releasing slots, and any that an interrupted `acquire` has left behind.
@@ -172,8 +212,16 @@ fn request(cluster: &Cluster, Listed { key, id }: Listed) -> Release {
         .iter()
         .find(|it| cluster.key_of(&it.name) == key);
     let unused = slot.filter(|it| it.stage == Stage::Unused);
+    let kept = cluster
+        .kept_hosts
+        .iter()
+        .find(|it| cluster.key_of(&it.node) == key);
+    let host = slot
+        .and_then(|it| it.host.as_ref())
+        .or(kept.map(|it| &it.host));
     Release {
         cluster: cluster.name.clone(),
+        location: host.and_then(|it| it.location.clone()),
         key,
         id,
         condition: match unused.map(|it| &it.unfit) {

@@ -16,7 +16,7 @@ use crate::decisions::gate::Permit;
 use crate::decisions::volumes;
 use crate::driver::{self, BackupReport, BackupRules, Context, Report, Target, VolumeChange};
 use crate::hosts::first_boot::LOGIN_USER;
-use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
+use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize, Start};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject, TokenKeys};
@@ -135,6 +135,10 @@ impl Backend for Claim<'_> {
 
     fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
         self.provider().list(cluster)
+    }
+
+    fn start_stopped(&self, request: &Start) -> Result<Vec<String>, Failure> {
+        self.provider().start_stopped(request)
     }
 
     fn resize(&self, request: &Resize) -> Result<(), Failure> {

@@ -34,7 +34,8 @@ const BECOME_IMAGE: &str =
 pub struct Guests(BTreeMap<String, RealHost>);
 
 impl Guests {
-    /// Boots a host for each new server that runs, and removes those of deleted servers. The servers' subnet must be the network's.
+    /// Boots a host for each new server that runs, turns hosts off and on with their servers, and removes those of deleted servers.
+    /// The servers' subnet must be the network's.
     ///
     /// # Errors
     /// If Nova fails, or a host does not boot.
@@ -42,10 +43,16 @@ impl Guests {
         let servers = cloud.servers(".*")?;
         self.0
             .retain(|id, _| servers.iter().any(|it| it["id"] == **id));
-        for server in servers.iter().filter(|it| it["status"] == "ACTIVE") {
+        for server in &servers {
             let id = text(server, "id")?;
-            if !self.0.contains_key(id) {
-                self.0.insert(id.to_owned(), boot(server, network)?);
+            match (text(server, "status")?, self.0.get_mut(id)) {
+                ("ACTIVE", None) => drop(self.0.insert(id.to_owned(), boot(server, network)?)),
+                (status @ ("ACTIVE" | "SHUTOFF"), Some(host)) => match (status, host.is_on()) {
+                    ("ACTIVE", false) => host.switch_on()?,
+                    ("SHUTOFF", true) => host.kill()?,
+                    _ => {}
+                },
+                _ => {}
             }
         }
         Ok(())

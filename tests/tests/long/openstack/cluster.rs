@@ -1,4 +1,4 @@
-//! A tenant orders a cluster, scales it, resizes it, loses a server and deletes it, and no person touches a machine.
+//! A tenant orders a cluster, scales it, resizes it, has its master stopped, loses a server and deletes it, and no person touches a machine.
 
 use std::fs;
 use std::thread;
@@ -49,6 +49,13 @@ fn a_cluster_is_ordered_scaled_resized_repaired_and_deleted() {
     assert_eq!(shop.workers("/flavor/original_name"), ["m.lean"; 2]);
     assert_eq!(shop.workers("/id"), ids);
 
+    shop.stop_master();
+    shop.until("the master's start", |shop| {
+        shop.master()["status"] == "ACTIVE"
+            && shop.platform.cluster_status(SHOP).unwrap()["health"] == "healthy"
+    });
+    assert_eq!(shop.workers("/id"), ids);
+
     let lost = format!("/servers/{}", ids[0]);
     let deleted = shop
         .cloud
@@ -65,6 +72,22 @@ fn a_cluster_is_ordered_scaled_resized_repaired_and_deleted() {
 
     shop.complete("the deletion", &Request::delete(SHOP, CLUSTERED));
     assert_eq!(shop.counts(), (0, 0));
+
+    let status = || shop.platform.site.provision(&["platform", "status"], 0);
+    let report = status().unwrap().stdout;
+    assert!(
+        report.contains(concat!(env!("CARGO_PKG_VERSION"), " (")),
+        "{report}"
+    );
+    assert!(!report.contains("the check of OpenStack"), "{report}");
+    let path = format!("/users/{}", shop.cloud.member.id);
+    let disabled = json!({"user": {"enabled": false}});
+    shop.cloud
+        .admin
+        .send("PATCH", Api::Keystone, &path, disabled)
+        .unwrap();
+    let report = status().unwrap().stdout;
+    assert!(report.contains("Keystone rejects the login"), "{report}");
 }
 
 impl Shop {
@@ -139,6 +162,21 @@ impl Shop {
             thread::sleep(POLL_INTERVAL);
         }
         eprintln!("{:4} s: {what}", self.began.elapsed().as_secs());
+    }
+
+    /// Powers the master off, as the reboot of its hypervisor does.
+    fn stop_master(&mut self) {
+        let path = format!("/servers/{}/action", self.master()["id"].as_str().unwrap());
+        let admin = &self.cloud.admin;
+        let stopped = admin.send("POST", Api::Nova, &path, json!({"os-stop": null}));
+        stopped.unwrap();
+        self.until("the master's outage", |shop| {
+            shop.platform.cluster_status(SHOP).unwrap()["health"] != "healthy"
+        });
+    }
+
+    fn master(&self) -> Value {
+        self.cloud.servers(".*master.*").unwrap().remove(0)
     }
 
     /// A field of each worker's server.

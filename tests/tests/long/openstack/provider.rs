@@ -45,6 +45,9 @@ fn each_fault_of_a_cloud_is_survived_or_reported() {
         faults::a_lost_response_creates_no_second_server,
         faults::concurrent_calls_agree_on_one_server,
         faults::a_server_that_has_run_is_kept_in_error,
+        faults::stopped_servers_are_started_and_none_is_created,
+        faults::a_release_with_credentials_of_another_project_fails,
+        faults::a_spare_does_not_get_the_address_of_a_lost_node,
         faults::a_server_that_the_listing_omits_is_found,
     ] {
         if selected.split(' ').any(|word| name.contains(word)) {

@@ -418,6 +418,7 @@ impl Record {
             sizes: Some(sizes.collect()),
             zone: self.zone.clone(),
             cloud_init: false,
+            location: None,
         }
     }
 

@@ -28,6 +28,9 @@ pub struct Host {
     /// Whether it was created with the broker's `user_data`, and may still be in its first boot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cloud_init: bool,
+    /// Where the provider keeps it, such as a cloud's project and region. The provider gets this back with the release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
 }
 
 impl Host {
@@ -41,6 +44,7 @@ impl Host {
             sizes: None,
             zone: None,
             cloud_init: false,
+            location: None,
         }
     }
 }

@@ -227,6 +227,73 @@ pub(super) fn a_server_that_has_run_is_kept_in_error(cloud: &OpenStack) {
     release(cloud, key);
 }
 
+pub(super) fn stopped_servers_are_started_and_none_is_created(cloud: &OpenStack) {
+    let keys = ["off-worker-1", "off-worker-2"];
+    let provider = direct(cloud);
+    let hosts = keys.map(|key| acquire(&provider, key, &[]));
+    let stopped = || provider.succeed("list", &request(keys[0], &[])).unwrap()["stopped"].take();
+    assert_eq!(stopped(), json!([]));
+    for host in &hosts {
+        act(cloud, host, json!({"os-stop": null}));
+    }
+    until("both servers to stop", || stopped() == json!(keys));
+    let start = json!({"cluster": "off", "keys": [keys[0], "off-worker-3"]});
+    provider.succeed("start", &start).unwrap();
+    until("the first server to run", || {
+        server(cloud, id(&hosts[0]))["status"] == "ACTIVE"
+    });
+    assert_eq!(stopped(), json!([keys[1]]));
+    assert_eq!(counts(cloud, "off-worker-3"), (0, 0));
+    keys.iter().for_each(|key| release(cloud, key));
+}
+
+pub(super) fn a_release_with_credentials_of_another_project_fails(cloud: &OpenStack) {
+    let key = "moved-worker-1";
+    let mut provider = direct(cloud);
+    let correct: Value = serde_json::from_str(&provider.clouds).unwrap();
+    let mut release = request(key, &[]);
+    release["location"] = acquire(&provider, key, &[])["location"].take();
+    let mut other = correct.clone();
+    for field in ["username", "password", "project_name"] {
+        other["clouds"]["test"]["auth"][field] = json!("admin");
+    }
+    provider.clouds = other.to_string();
+    assert_fails(
+        &provider,
+        "release",
+        &release,
+        1,
+        "but the credentials are for",
+    );
+    // A file that leaves out the cloud's only region means the same place.
+    let mut without_region = correct;
+    without_region["clouds"]["test"]["region_name"] = json!("");
+    provider.clouds = without_region.to_string();
+    provider.succeed("release", &release).unwrap();
+    assert_eq!(counts(cloud, key), (0, 0));
+}
+
+pub(super) fn a_spare_does_not_get_the_address_of_a_lost_node(cloud: &OpenStack) {
+    let key = "spare-worker-2";
+    let network = cloud
+        .member
+        .create(Api::Neutron, "network", json!({"name": "narrow"}));
+    // Its addresses for servers are 192.0.2.2 to 192.0.2.6.
+    let subnet = json!({"network_id": network.unwrap(), "ip_version": 4, "cidr": "192.0.2.0/29"});
+    cloud.member.create(Api::Neutron, "subnet", subnet).unwrap();
+    let mut provider = direct(cloud);
+    provider.settings["network"] = json!("narrow");
+    let mut order = request(key, &[]);
+    let addresses = |last| Vec::from_iter((2..=last).map(|it| format!("192.0.2.{it}")));
+    order["reserved_addresses"] = json!(addresses(6));
+    assert_fails(&provider, "acquire", &order, NO_CAPACITY, "no free address");
+    assert_eq!(counts(cloud, key), (0, 0));
+    order["reserved_addresses"] = json!(addresses(5));
+    let host = provider.succeed("acquire", &order).unwrap();
+    assert_eq!(host["address"], "192.0.2.6");
+    assert_alone_and_release(cloud, key, &host);
+}
+
 /// Nova's listing skips a cell that is down, with status 200.
 pub(super) fn a_server_that_the_listing_omits_is_found(cloud: &OpenStack) {
     let key = "hidden-worker-1";

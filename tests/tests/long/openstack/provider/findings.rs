@@ -43,6 +43,9 @@ pub(super) fn wrong_settings_are_found(cloud: &OpenStack) {
     provider.settings["security_groups"] = json!([closed.unwrap()]);
     provider.settings["flavors"] = json!({"small": "cramped"});
     assert_finds(&provider, &["admits SSH"], &["has only 10 GB"]);
+    provider.settings["flavors"] = json!({});
+    provider.settings["security_groups"] = json!(["default"]);
+    assert_finds(&provider, &["the security group default would admit"], &[]);
     let changes = provider.proxy.requests().into_iter();
     let changes = changes.filter(|it| !it.starts_with("GET ") && !it.contains("/auth/tokens"));
     assert_eq!(Vec::from_iter(changes), [""; 0]);
@@ -66,6 +69,15 @@ pub(super) fn wrong_credentials_are_found(cloud: &OpenStack) {
         assert_finds(&provider, &[], &[]);
         provider.clouds = json!({"clouds": {"one": application, "two": application}}).to_string();
         assert_finds(&provider, &["has several clouds"], &[]);
+        let with = |field: &str, value: Value| {
+            let mut entry = application.clone();
+            entry[field] = value;
+            json!({"clouds": {"one": entry}}).to_string()
+        };
+        provider.clouds = with("cacert", json!("/mnt/clouds.yaml"));
+        assert_finds(&provider, &["name it in `openstack.ca`"], &[]);
+        provider.clouds = with("verify", json!(false));
+        assert_finds(&provider, &[], &["turns off the verification"]);
         provider.clouds = correct.replace(PASSWORD, &format!("{PASSWORD}s"));
         assert_finds(&provider, &["Keystone rejects the login"], &[]);
         provider.clouds = correct.replace("\"one\"", "\"two\"");

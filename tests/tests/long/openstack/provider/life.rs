@@ -60,6 +60,7 @@ pub(super) fn a_key_keeps_its_host_and_its_host_key(cloud: &OpenStack) {
         "zone": "c",
         "sizes": ["small", "medium", "large"],
         "cloud_init": true,
+        "location": format!("the project {} in the region one", cloud.member.project),
     });
     assert_eq!(host, expected);
     let created = server(cloud, id(&host));

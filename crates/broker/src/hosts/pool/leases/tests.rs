@@ -24,6 +24,7 @@ fn request(key: &str, size: Size) -> Acquire {
     Acquire {
         tenant_limit: None,
         zones: Vec::new(),
+        reserved_addresses: Vec::new(),
         cloud_config: None,
         cluster: "k1".to_owned(),
         key: key.to_owned(),
@@ -261,6 +262,7 @@ fn a_used_host_counts_against_its_last_tenant_until_it_is_clean() {
             key: "k".to_owned(),
             id: "a".to_owned(),
             condition,
+            location: None,
             reason: None,
         };
         record.release_if_unused(&release, false);
