@@ -8,7 +8,7 @@ use daemon::output;
 
 use super::scope::Scope;
 use super::{ClusterArgs, FAILED, OK};
-use crate::model::problem::{Owner, Problem};
+use crate::model::problem::{Code, Owner, Problem};
 use crate::model::untrusted;
 use crate::operations::status::{Checked, HostStatus};
 use crate::operations::{self, Status, StatusOptions};
@@ -39,20 +39,25 @@ pub(super) fn hosts(hosts: &[HostStatus]) -> String {
     let gib = |bytes: u64| bytes >> 30;
     for host in hosts {
         let up = host.components.values().filter(|it| *it == "active");
+        let is_unreachable = host
+            .problems
+            .iter()
+            .any(|it| it.code == Code::HostUnreachable);
+        let summary = match is_unreachable {
+            true => "unreachable".to_owned(),
+            false => format!(
+                "{:2}/{:2} components  {:3} CPUs  {:3} GiB  {:4} GiB free  certificates {} days",
+                up.count(),
+                host.components.len(),
+                host.cpus,
+                gib(host.memory_bytes),
+                gib(host.free_bytes),
+                host.certificate_days
+                    .map_or("-".to_owned(), |days| days.to_string()),
+            ),
+        };
         // Writing to a String cannot fail.
-        let _ = writeln!(
-            text,
-            "{:16} {:7} {:2}/{:2} components  {:3} CPUs  {:3} GiB  {:4} GiB free  certificates {} days",
-            host.name,
-            host.role,
-            up.count(),
-            host.components.len(),
-            host.cpus,
-            gib(host.memory_bytes),
-            gib(host.free_bytes),
-            host.certificate_days
-                .map_or("-".to_owned(), |days| days.to_string()),
-        );
+        let _ = writeln!(text, "{:16} {:7} {summary}", host.name, host.role);
         indented(
             &mut text,
             host.system.as_ref().map(ToString::to_string).as_slice(),

@@ -19,6 +19,7 @@ use crate::model::error::Error;
 use crate::model::pki::LIFETIME;
 use crate::model::plan::Seen;
 use crate::model::problem::{Code, Problem, messages};
+use crate::model::render::platform::broker::OPENSTACK;
 use crate::model::render::platform::{Platform, Record, words};
 use crate::model::state::isolation::guard;
 use crate::model::target::{Remedy, Target};
@@ -30,6 +31,8 @@ use crate::planning::survey::platform::pending::{PendingWork, RunMarker, Situati
 
 /// Covers the first certificate from an ACME CA.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// The name of the query for a host's version of Gatehouse.
+const VERSION: &str = "gatehouse-version";
 
 /// It serializes to the output of `provisioner platform status --json`.
 #[derive(Debug, Serialize)]
@@ -37,6 +40,8 @@ pub struct PlatformStatus {
     /// Whether no host, etcd, the brokers, the zone's delegation or the scheduled backups have a problem. Clusters do not count.
     pub healthy: bool,
     pub(crate) hosts: Vec<HostStatus>,
+    /// The version and commit of Gatehouse on each host that reports them.
+    pub(crate) versions: BTreeMap<String, String>,
     pub(crate) etcd: Option<health::etcd::Report>,
     /// The host of the broker that runs the tasks.
     pub(crate) broker: String,
@@ -56,13 +61,29 @@ pub struct PlatformStatus {
 }
 
 impl PlatformStatus {
-    /// What keeps the edge hosts from serving.
-    fn of_hosts(&self) -> Vec<Problem> {
+    /// What keeps the edge hosts from serving, each with the name of its host or of etcd.
+    fn host_problems(&self) -> impl Iterator<Item = (&str, &Problem)> {
         let hosts = self.hosts.iter().map(|it| (it.name.as_str(), &it.problems));
         let sections = hosts.chain(self.etcd.iter().map(|it| ("etcd", &it.problems)));
-        sections
-            .flat_map(|(name, problems)| problems.iter().map(|it| it.on(name)))
-            .collect()
+        sections.flat_map(|(name, problems)| problems.iter().map(move |it| (name, it)))
+    }
+
+    fn of_hosts(&self) -> Vec<Problem> {
+        Vec::from_iter(self.host_problems().map(|(name, problem)| problem.on(name)))
+    }
+
+    /// One line for each problem, with all hosts that have it.
+    fn obstacles(&self) -> Vec<String> {
+        let mut hosts_by_problem = BTreeMap::<String, Vec<&str>>::new();
+        for (name, problem) in self.host_problems() {
+            hosts_by_problem
+                .entry(problem.to_string())
+                .or_default()
+                .push(name);
+        }
+        let line =
+            |(problem, hosts): (String, Vec<&str>)| format!("{}: {problem}", hosts.join(", "));
+        Vec::from_iter(hosts_by_problem.into_iter().map(line))
     }
 }
 
@@ -79,6 +100,11 @@ pub fn status(wanted: &Wanted, environment: &Environment<'_>) -> Result<Platform
     );
     let mut status = inspect(wanted, &site, &unreachable)
         .map_err(|it| Error::StepFailed(format!("{reasons}{it:#}")))?;
+    if wanted.source()?.spec.openstack.is_some() {
+        status
+            .warnings
+            .extend(check_openstack(&site, &status.broker));
+    }
     status.dns = check_delegation(wanted)?;
     if let Some(report) = &status.dns {
         status.problems.extend(
@@ -91,6 +117,22 @@ pub fn status(wanted: &Wanted, environment: &Environment<'_>) -> Result<Platform
         status.healthy = status.problems.is_empty();
     }
     Ok(status)
+}
+
+/// The broker asks the cloud only when it needs to, so nothing else shows that a credential has expired.
+fn check_openstack(site: &Site<'_>, broker: &str) -> Option<String> {
+    let check = [
+        "/usr/local/bin/provisioner",
+        "openstack",
+        "--file",
+        OPENSTACK,
+        "check",
+    ];
+    let error = site.run(broker, &check, "").err()?;
+    let reason = untrusted::line(&format!("{error:#}"));
+    Some(format!(
+        "the check of OpenStack on {broker} has failed, so orders and replacements may fail: {reason}"
+    ))
 }
 
 fn check_delegation(wanted: &Wanted) -> Result<Option<delegation::Report>> {
@@ -113,7 +155,7 @@ pub(crate) fn wait(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
             status
                 .etcd
                 .take_if(|_| site.masters().any(|it| site.host(it).is_err()));
-            let mut problems = Vec::from_iter(status.of_hosts().iter().map(Problem::to_string));
+            let mut problems = status.obstacles();
             // A missing delegation is the usual reason for a missing certificate.
             if !problems.is_empty() && let Some(report) = check_delegation(wanted)? {
                 let condition = match report.parent {
@@ -140,6 +182,10 @@ fn inspect(
         site,
         &[
             ("probe".to_owned(), Call::Command(probe)),
+            (
+                VERSION.to_owned(),
+                Call::Command(words("/usr/local/bin/provisioner --version")),
+            ),
             (FLEET.to_owned(), Call::Command(fleet_query())),
         ]
         .into(),
@@ -149,6 +195,14 @@ fn inspect(
     view.peers
         .retain(|it| !platform.record.absent.contains(&it.name));
     let mut hosts = of_hosts(&view, unreachable);
+    let versions = BTreeMap::from_iter(view.hosts.iter().filter_map(|seen| {
+        let version = seen
+            .facts
+            .answer(VERSION)?
+            .trim()
+            .strip_prefix("provisioner ")?;
+        Some((seen.host.name.clone(), untrusted::line(version)))
+    }));
     for (status, seen) in hosts.iter_mut().zip(&view.hosts) {
         status.problems.extend(problems(&platform, seen));
     }
@@ -295,6 +349,7 @@ fn inspect(
         problems: Vec::new(),
         healthy: false,
         hosts,
+        versions,
         etcd,
         broker: infrastructure
             .leader()
