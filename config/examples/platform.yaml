@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../schemas/platform.json
-zone: k8s.example.org     # clusters are at api-NAME.ZONE, the broker at broker.ZONE
+zone: k8s.example.org     # clusters are at api-ID.ZONE, the broker at broker.ZONE
 edge:                     # one host, or three for high availability
   - {name: edge-1, address: 10.0.0.11}
 

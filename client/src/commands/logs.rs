@@ -21,7 +21,7 @@ impl Account {
         let mut log = self.read_log(options, "", options.tail)?;
         if log.requests.is_empty() && !options.follow {
             progress(
-                "The routers have no such request. One for a domain that is not ready belongs to no cluster: see `gatehouse domain list`.",
+                "The routers have no such request. A request appears when its response has ended, and one for a domain that is not ready belongs to no cluster: see `gatehouse domain list`.",
             );
         }
         let mut was_partial = false;

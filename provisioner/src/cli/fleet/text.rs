@@ -430,7 +430,11 @@ fn problem(problem: &Problem) -> String {
 }
 
 fn due(due: &Due, now: Seconds) -> String {
-    format!("{} {}", word(due.task), relative(due.at, now))
+    let task = match due.task {
+        Chore::VolumeBackup => "volume-backup".to_owned(),
+        task => word(task),
+    };
+    format!("{task} {}", relative(due.at, now))
 }
 
 /// A table after an empty line, or nothing without rows.

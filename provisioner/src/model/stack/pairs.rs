@@ -53,21 +53,22 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
              1.{WITH_NFTABLES} or newer"
         ));
     }
-    for item in [
+    let programs = [
         "kube-apiserver",
         "kube-controller-manager",
         "kube-scheduler",
         "kubelet",
         "kube-proxy",
-    ] {
-        if let Some((text, found)) = version(item)
-            && found != kubernetes
-        {
-            wrong.push(format!(
-                "the bundle's {item} is {text}, but the file asks for Kubernetes {kubernetes}: \
-                 use a bundle for {kubernetes}, or change the version"
-            ));
-        }
+    ];
+    let other_version = programs.into_iter().find_map(|item| {
+        let (text, found) = version(item)?;
+        (found != kubernetes).then_some((item, text))
+    });
+    if let Some((item, text)) = other_version {
+        wrong.push(format!(
+            "the bundle's {item} is {text}, but the file asks for Kubernetes {kubernetes}: use a bundle for {kubernetes}, \
+             or change the version, which is `kubernetes` of a release in a catalog"
+        ));
     }
     for (component, version) in components::among(&stack.versions) {
         let rejected = component

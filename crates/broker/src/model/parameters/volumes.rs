@@ -73,7 +73,10 @@ impl VolumeRequest {
             Self::BackUp | Self::BackUpAs(_) => {
                 ["Backing up the volumes", "The volumes are backed up"]
             }
-            Self::Restore { .. } => ["Restoring volumes", "The volumes are restored"],
+            Self::Restore { .. } => [
+                "Restoring volumes",
+                "The volumes are restored, and their pods are starting",
+            ],
             Self::Convert(_) => ["Converting a volume", "The volume has snapshots"],
         }
     }
