@@ -25,7 +25,7 @@ pub struct PublicDns {
 }
 
 impl PublicDns {
-    /// Starts them. The parent zone gets the lines of `records` that are NS or address records, as `provisioner platform check`
+    /// Starts them. The parent zone gets the lines of `records` that are NS, address, CNAME or TXT records, as `provisioner platform check`
     /// prints them. The resolver listens on port 53, and on the port at which Pebble expects its own.
     ///
     /// # Errors
@@ -38,8 +38,12 @@ impl PublicDns {
         let add_address = Tool::new("ip").args(["address", "replace", &alias, "dev", "eth0"]);
         add_address.namespace(namespace).succeed()?;
 
-        let is_record =
-            |line: &&str| matches!(line.split_whitespace().nth(1), Some("NS" | "A" | "AAAA"));
+        let is_record = |line: &&str| {
+            matches!(
+                line.split_whitespace().nth(1),
+                Some("NS" | "A" | "AAAA" | "CNAME" | "TXT")
+            )
+        };
         let records = Vec::from_iter(records.lines().filter(is_record).map(str::trim)).join("\n");
         let zone = format!(
             "$TTL 3600\n@ SOA ns hostmaster 1 14400 3600 1209600 5\n@ NS ns\nns A {PARENT_SERVER}\n{records}\n"

@@ -92,13 +92,19 @@ pub(crate) fn send(order: &str) -> Result<()> {
         println!("usage: playground COMMAND\n{}", orders::HELP);
         println!("  dns ADDRESS...    resolve *.{ZONE} and *.example to these addresses");
         println!(
-            "  delegate FILE     publish the NS and address records in FILE in example.org, and resolve with Unbound"
+            "  delegate FILE     publish the NS, address, CNAME and TXT records in FILE in example.org, and resolve with Unbound"
         );
         return Ok(());
     }
     let socket = std::env::var_os(SOCKET).context("not inside a playground: run ./x playground")?;
     let mut stream = UnixStream::connect(socket).context("connect to the playground")?;
-    writeln!(stream, "{order}")?;
+    match order.split_once(' ') {
+        // The playground does not know this command's working directory.
+        Some(("delegate", file)) => {
+            writeln!(stream, "delegate {}", std::path::absolute(file)?.display())?
+        }
+        _ => writeln!(stream, "{order}")?,
+    }
     match io::read_to_string(stream)?.trim_end() {
         "# ok" => Ok(()),
         "" => bail!("the playground has stopped"),
