@@ -45,7 +45,7 @@ fn introduction(page: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         page,
         "Each figure is the median of {} rounds, with the range in parentheses. Every round measures all servers, in alternating order, and ratios are
-computed within a round. A ratio below 1 means that the visitor waits less with Gatehouse. [Slow and lossy lines](../design/protocols.md)
+computed within a round. A ratio below 1 means that the visitor waits less with Gatehouse. [How the router handles each protocol](../design/protocols.md)
 describes what the router does.\n",
         record.rounds
     )
