@@ -3,6 +3,7 @@
 //! The caller sets up standard input and output. The [`Command`] is dropped once it has started, which closes this process's
 //! copies of the command's pipe ends.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitStatus};
@@ -37,6 +38,17 @@ pub enum Background {
     Kill,
     /// They keep running.
     Keep,
+}
+
+/// A command for a program that gets only the CPU time that the other processes of its cgroup leave unused.
+///
+/// The policy is set after an exec. A child that waited for the CPU before that would keep this process's files open, and so keep a
+/// program that has just been written from running.
+#[must_use]
+pub fn idle_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new("chrt");
+    command.args(["-i", "0"]).arg(program);
+    command
 }
 
 /// Runs `command` until it exits, `timeout` passes, or `stop` returns true.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use agent::layout;
 use anyhow::{Context as _, Result, ensure};
 use config::cluster::{ClusterSpec, S3};
+use daemon::process::idle_command;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use zeroize::Zeroizing;
@@ -21,6 +22,7 @@ use crate::host::environment::CancelToken;
 use crate::host::remote::Pipe;
 use crate::model::bundle::Bundle;
 use crate::model::catalog::VolumeBackup;
+use crate::model::target::Target;
 
 /// restic's exit code, since 0.17, if the repository does not exist.
 const NO_REPOSITORY: i32 = 10;
@@ -45,6 +47,8 @@ pub(crate) struct Restic {
     password: Zeroizing<String>,
     s3: Option<S3>,
     quota: u64,
+    /// Whether its long commands yield the CPU to the broker's other work.
+    is_idle: bool,
     cancel: CancelToken,
 }
 
@@ -75,6 +79,7 @@ impl Restic {
             password: backup.password.clone(),
             s3,
             quota: spec.volume_backups.quota,
+            is_idle: false,
             cancel: cancel.clone(),
         })
     }
@@ -119,8 +124,15 @@ impl Restic {
             password,
             s3,
             quota,
+            is_idle: false,
             cancel,
         })
+    }
+
+    /// A broker shares its CPU time with other tenants' logins and orders, which the backup of an ordered cluster must not delay.
+    pub(crate) fn with_priority_for(self, target: &Target) -> Self {
+        let is_idle = matches!(target, Target::Ordered(_));
+        Self { is_idle, ..self }
     }
 
     /// Uses another binary than that of the host or the bundle.
@@ -172,10 +184,14 @@ impl Restic {
     }
 
     pub(super) fn start(&self, arguments: &[&str]) -> Result<Pipe> {
-        Pipe::start(
-            self.command(Command::new(&self.binary), arguments)?,
-            &self.cancel,
-        )
+        Pipe::start(self.command(self.program(), arguments)?, &self.cancel)
+    }
+
+    fn program(&self) -> Command {
+        match self.is_idle {
+            true => idle_command(&self.binary),
+            false => Command::new(&self.binary),
+        }
     }
 
     fn command(&self, mut command: Command, arguments: &[&str]) -> Result<Command> {
@@ -288,6 +304,28 @@ fn first_cause(log: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_backup_of_an_ordered_cluster_yields_the_cpu() {
+        let policy = |target| {
+            let restic = Restic::at(
+                "r".into(),
+                None,
+                String::new().into(),
+                None,
+                &CancelToken::default(),
+            );
+            let shell = Restic {
+                binary: "sh".into(),
+                ..restic.unwrap()
+            };
+            let mut command = shell.with_priority_for(&target).program();
+            let output = command.args(["-c", "chrt -p $$"]).output().unwrap();
+            String::from_utf8(output.stdout).unwrap()
+        };
+        assert!(policy(Target::Ordered("k1".to_owned())).contains("SCHED_IDLE"));
+        assert!(policy(Target::Cluster).contains("SCHED_OTHER"));
+    }
 
     #[test]
     fn only_the_default_profile_is_used() {

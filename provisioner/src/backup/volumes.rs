@@ -254,7 +254,8 @@ impl<'a> Run<'a> {
             (false, _) if self.options.is_final => Check::AllData,
             (false, _) => Check::SomeData,
         };
-        let restic = Restic::new(&backup, site.spec, bundle, &site.environment.cancel)?;
+        let restic = Restic::new(&backup, site.spec, bundle, &site.environment.cancel)?
+            .with_priority_for(&site.environment.target);
         let repository = Repository::open(
             &restic,
             index,

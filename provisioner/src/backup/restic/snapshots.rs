@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -138,7 +137,7 @@ impl SnapshotStore for Restic {
             arguments.extend(obsolete.iter().map(|id| short(id)));
             self.run(&arguments)?;
         }
-        let command = self.command(Command::new(&self.binary), &["--quiet=false", "prune"])?;
+        let command = self.command(self.program(), &["--quiet=false", "prune"])?;
         let mut pipe = Pipe::start_in_lockstep(command, &self.cancel)?;
         // A prune may rewrite much of the repository.
         pipe.allow(self.quota / 10);
