@@ -24,6 +24,7 @@ use broker::model::parameters::Access;
 use broker::service::Service;
 use config::broker::Release;
 use daemon::logging::{self, LogFormat};
+use daemon::process::idle_command;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
 
@@ -85,6 +86,7 @@ fn exchange<T: DeserializeOwned>(
                 json!(context.confirm_removal(&node, &facts).err())
             }
             ("resize", Some(context)) => json!(context.resize(text).err()),
+            ("run", _) => json!(idle_command("sh").args(["-c", text]).status()?.success()),
             _ => bail!("unexpected message {name}"),
         })?;
     }

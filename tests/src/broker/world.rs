@@ -56,6 +56,8 @@ pub enum Action {
     Fail(&'static str),
     /// Waits until the hook is dropped or the call is cancelled.
     Wait,
+    /// As [`Action::Wait`], while the broker's task runs this shell script again and again, as the provisioner runs restic.
+    Run(&'static str),
 }
 
 /// Interferes with calls until it is dropped.
@@ -226,8 +228,11 @@ impl Call<'_> {
             if let Action::Fail(kind) = action {
                 return Err(failure(kind, "injected by the test"));
             }
-            while action == Action::Wait && weak.strong_count() > 0 {
+            while action != Action::Proceed && weak.strong_count() > 0 {
                 self.check_cancelled()?;
+                if let Action::Run(script) = action {
+                    self.context("run", json!(script))?;
+                }
                 thread::sleep(Duration::from_millis(20));
             }
         }

@@ -68,9 +68,30 @@ pub(crate) fn request_backup(client: &Client, id: &str) {
         .expect(202);
 }
 
-/// Makes each pressing tenant fill its quota with clusters that hang in every lane, and with quarantined hosts. They hang until the
-/// hook is dropped.
-pub(crate) fn press(broker: &Broker) -> Hook {
+/// Makes each pressing tenant fill its quota with nine clusters, `c0` to `c8`, and a quarantined host. Its failed order `next-job` stays.
+/// Returns the names of each tenant's clusters.
+pub(crate) fn fill_quotas(broker: &Broker) -> [Vec<String>; 3] {
+    PRESSING.map(|tenant| {
+        let client = account(broker, tenant);
+        let names =
+            Vec::from_iter((0..9).map(|number| client.create(&format!("c{number}"), "single")));
+        client.create("job", "single");
+        client.deprovision("job").expect(202);
+        client.wait("job");
+        let refused = client
+            .provision("next-job", "single", json!({}))
+            .expect(202);
+        assert_eq!(client.wait("next-job")["state"], "failed", "{refused}");
+        names
+    })
+}
+
+/// Makes the clusters of [`fill_quotas`] hang in every lane until the hook is dropped. Their backups do `backup_action` meanwhile.
+pub(crate) fn fill_lanes(
+    broker: &Broker,
+    clusters: &[Vec<String>; 3],
+    backup_action: Action,
+) -> Hook {
     let hanging = Arc::new(Mutex::new(BTreeSet::new()));
     let held = Arc::new(Mutex::new(BTreeSet::new()));
     let hook = broker.world.hook({
@@ -87,26 +108,17 @@ pub(crate) fn press(broker: &Broker) -> Hook {
             held.lock()
                 .unwrap()
                 .insert((step.verb, step.cluster.clone()));
-            Action::Wait
+            match step.verb {
+                Verb::Backup => backup_action,
+                _ => Action::Wait,
+            }
         }
     });
     let hang = |verb, cluster: &str| hanging.lock().unwrap().insert((verb, cluster.to_owned()));
     let clients = PRESSING.map(|tenant| account(broker, tenant));
-    let clusters = clients.each_ref().map(|client| {
-        let names =
-            Vec::from_iter((0..9).map(|number| client.create(&format!("c{number}"), "single")));
-        client.create("job", "single");
-        client.deprovision("job").expect(202);
-        client.wait("job");
-        let refused = client
-            .provision("next-job", "single", json!({}))
-            .expect(202);
-        assert_eq!(client.wait("next-job")["state"], "failed", "{refused}");
-        names
-    });
     // Each request waits some seconds for its result.
     std::thread::scope(|scope| {
-        for (tenant, names) in PRESSING.into_iter().zip(&clusters) {
+        for (tenant, names) in PRESSING.into_iter().zip(clusters) {
             for (number, name) in names.iter().enumerate() {
                 hang(Verb::Grant, name);
                 scope.spawn(move || {
@@ -117,7 +129,7 @@ pub(crate) fn press(broker: &Broker) -> Hook {
             }
         }
     });
-    for (client, names) in clients.iter().zip(&clusters) {
+    for (client, names) in clients.iter().zip(clusters) {
         for (number, name) in names.iter().enumerate() {
             let id = format!("c{number}");
             match number {

@@ -15,7 +15,8 @@ use crate::pressure::{self, QUIET, account, request_backup};
 #[test]
 fn three_tenants_whose_clusters_hang_in_every_lane_stop_no_task_of_a_fourth() {
     let broker = pressure::start(json!({}));
-    let _hanging = pressure::press(&broker);
+    let clusters = pressure::fill_quotas(&broker);
+    let _hanging = pressure::fill_lanes(&broker, &clusters, Action::Wait);
     let quiet = account(&broker, QUIET);
     let name = quiet.create("shop", "single");
     quiet.create_binding("shop", "ci");

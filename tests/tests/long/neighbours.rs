@@ -1,7 +1,10 @@
-//! Three tenants press on the broker, the pool, the route registry and a router at once, and a fourth measures what it waits for.
+//! Three tenants press on every shared resource in `docs/reference/security.md` at once, and a fourth measures what it waits for.
 //!
-//! The 28 clusters are simulated. Each of the fourth tenant's steps on a host takes a second, so its times show waits for other tenants.
+//! The broker, the pool, the route registry, the router, the CA and restic are real, and the broker has the CPU weight of its unit. The
+//! 28 clusters are simulated. Each of the fourth tenant's steps on a host takes a second, so its times show waits for other tenants.
 
+mod at_broker;
+mod at_router;
 #[path = "../broker/pressure.rs"]
 mod pressure;
 
@@ -10,13 +13,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use harness::broker::{Action, Broker, Moment, Verb};
-use harness::ca::KeyKind;
-use harness::clients::http1::{Connection, TlsClient};
 use harness::edge::Edge;
-use harness::folder;
-use harness::servers::backend::Backend;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use self::at_broker::EdgeBroker;
+use self::at_router::EdgeRouter;
 use self::pressure::{PRESSING, QUIET, account, request_backup};
 
 const MAX_RATIO: f64 = 1.5;
@@ -24,36 +25,84 @@ const HOST_STEP: Duration = Duration::from_secs(1);
 const ROUNDS: usize = 3;
 const PAGE_HOST: &str = "quiet-0.example.org";
 
+/// The rows of the manual's table, each with the function that takes a tenant to its limit.
+const RESOURCES: [&str; 13] = [
+    "The broker's threads",          // pressure::fill_lanes
+    "The broker's API",              // EdgeBroker::use_up_requests
+    "The broker's rate of requests", // EdgeBroker::queue_log_reads
+    "Hosts",                         // pressure::fill_quotas
+    "Records in etcd",               // EdgeBroker::fill_records
+    "Names, and routes",             // EdgeRouter::fill_routes
+    "TCP ports",                     // EdgeRouter::hold_ports_and_requests
+    "ACME orders",                   // EdgeRouter::fill_routes
+    "The backups' disk",             // EdgeBroker::fill_backup_disk
+    "The audit log",                 // EdgeBroker::use_up_requests
+    "The routers' logs",             // EdgeRouter::fill_log
+    "A router's connections", // EdgeRouter::hold_ports_and_requests, and the health checks of fill_routes
+    "An edge host's CPU time", // EdgeBroker::run_restic
+];
+
+#[test]
+fn every_shared_resource_of_the_manual_is_pressed() {
+    let page = include_str!("../../../docs/reference/security.md");
+    let table = page
+        .lines()
+        .skip_while(|it| !it.starts_with("| resource |"));
+    let rows = Vec::from_iter(table.skip(2).take_while(|it| it.starts_with('|')));
+    assert_eq!(rows.len(), RESOURCES.len());
+    for (row, resource) in rows.iter().zip(RESOURCES) {
+        assert!(row.starts_with(&format!("| {resource}")), "{row}");
+    }
+}
+
 #[test]
 fn three_tenants_press_on_everything_and_a_fourth_does_not_wait() {
-    let broker = pressure::start(json!({}));
-    let edge = edge();
-    let backend = Backend::hanging(edge.port(9001)).unwrap();
-    let _router = edge.start().unwrap();
-    add_cluster(&edge, &backend, QUIET, 0);
-    let quiet = measure(&broker, &edge, "before");
+    let edge_broker = EdgeBroker::start();
+    let broker = &edge_broker.broker;
+    let router = EdgeRouter::start();
+    router.add_cluster(QUIET, 0);
+    let quiet = measure(broker, &router.edge, "before");
 
-    let _hanging = pressure::press(&broker);
-    let _watches = PRESSING.map(|owner| press_router(&edge, &backend, owner));
+    let clusters = pressure::fill_quotas(broker);
+    let mut tenants_by_owner = Vec::new();
+    for owner in PRESSING {
+        edge_broker.fill_records(owner);
+        edge_broker.fill_backup_disk(owner);
+        edge_broker.queue_log_reads(owner);
+        let tenants = Vec::from_iter((0..9).map(|number| router.add_cluster(owner, number)));
+        router.fill_routes(&tenants[0]);
+        router.fill_log(&tenants[0]);
+        tenants_by_owner.push(tenants);
+    }
+    let _held_requests = Vec::from_iter(
+        tenants_by_owner
+            .iter()
+            .map(|tenants| router.hold_ports_and_requests(tenants)),
+    );
+    let _hanging = pressure::fill_lanes(broker, &clusters, edge_broker.run_restic());
     let is_done = AtomicBool::new(false);
     let pressed = thread::scope(|scope| {
-        for tenant in PRESSING {
-            let flooder = account(&broker, tenant);
-            let send = move || flooder.provision("refused", "no-such-plan", json!({}));
-            // The burst is used up first.
-            (0..1500).for_each(|_| drop(send()));
+        let press_and_measure = || {
             let is_done = &is_done;
-            scope.spawn(move || {
-                while !is_done.load(Ordering::Relaxed) {
-                    send();
+            for tenant in PRESSING {
+                for request in edge_broker.use_up_requests(tenant) {
+                    scope.spawn(move || {
+                        while !is_done.load(Ordering::Relaxed) {
+                            request();
+                        }
+                    });
                 }
-            });
-        }
-        let measured = scope.spawn(|| measure(&broker, &edge, "during")).join();
+            }
+            edge_broker.release_restic();
+            measure(broker, &router.edge, "during")
+        };
+        // The floods must also end after a panic.
+        let measured = scope.spawn(press_and_measure).join();
         is_done.store(true, Ordering::Relaxed);
         measured.unwrap()
     });
-    assert_eq!(lease_port(&edge, "quiet-0"), 200);
+    edge_broker.assert_restic_works();
+    router.assert_has_room("quiet-0");
     let mut slowed = Vec::new();
     for ((name, before), (_, during)) in quiet.into_iter().zip(pressed) {
         let ratio = during.as_secs_f64() / before.as_secs_f64();
@@ -121,104 +170,4 @@ fn median(rounds: usize, pause: Duration, task: impl Fn(usize)) -> Duration {
     let mut times = Vec::from_iter((0..rounds).map(time));
     times.sort();
     times[rounds / 2]
-}
-
-/// A router with few connections and TCP ports, so that a test can use them up.
-fn edge() -> Edge {
-    let mut edge = Edge::new("neighbours").unwrap();
-    edge.certificate("all", &["*.example.org"], KeyKind::Ecdsa)
-        .unwrap();
-    let api = edge.port(8444);
-    let leaf = edge
-        .ca
-        .issue(&[&api.ip().to_string()], KeyKind::Ecdsa)
-        .unwrap();
-    leaf.write(edge.folder(), "registry").unwrap();
-    folder::write(&edge.folder().join("ca.pem"), edge.ca.pem()).unwrap();
-    let registry = json!({"addresses": [api], "certificate": "registry.crt", "key": "registry.key", "client_ca": "ca.pem", "requests_per_second": 10_000});
-    edge.more = format!(
-        "registry: {{api: {registry}, state: state}}\nlimits: {{connections: 200}}\ntcp: {{pool: 2000-2099}}\n"
-    );
-    edge
-}
-
-/// Sends an operator's request to the route registry, and returns the status.
-fn call_registry(edge: &Edge, method: &str, path: &str, body: &Value) -> u16 {
-    let operator = edge
-        .ca
-        .issue_client("spiffe://gatehouse/operator/ops")
-        .unwrap();
-    let client = TlsClient::with_identity(&edge.ca, &operator, &["http/1.1"]).unwrap();
-    let api = edge.port(8444);
-    let body = body.to_string();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {api}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let mut connection = client.connect(api, &api.ip().to_string()).unwrap();
-    connection.exchange(request).unwrap().status
-}
-
-/// Gives an owner another tenant with a route, as the broker does for a cluster. Returns that tenant.
-fn add_cluster(edge: &Edge, backend: &Backend, owner: &str, number: usize) -> String {
-    let tenant = format!("{owner}-{number}");
-    let host = format!("{tenant}.example.org");
-    for (path, body) in [
-        (format!("/v1/owners/{tenant}"), json!({"owner": owner})),
-        (
-            format!("/v1/zones/{tenant}/{host}"),
-            json!({"addresses": [backend.address().ip()]}),
-        ),
-        (
-            format!("/v1/routes/{host}?tenant={tenant}"),
-            json!({"endpoints": [backend.address()]}),
-        ),
-    ] {
-        assert!(call_registry(edge, "PUT", &path, &body) < 300, "{path}");
-    }
-    let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
-    let is_routed = || {
-        edge.connect(&host)
-            .unwrap()
-            .exchange(&request)
-            .unwrap()
-            .status
-            == 200
-    };
-    harness::wait::until_true("the route to be served", is_routed).unwrap();
-    tenant
-}
-
-fn lease_port(edge: &Edge, tenant: &str) -> u16 {
-    call_registry(
-        edge,
-        "POST",
-        &format!("/v1/ports/{tenant}"),
-        &json!({"like": format!("{tenant}.example.org")}),
-    )
-}
-
-/// Makes nine clusters of an owner lease every TCP port and hold every request that they get.
-fn press_router(edge: &Edge, backend: &Backend, owner: &str) -> Vec<Connection> {
-    let tenants = Vec::from_iter((0..9).map(|number| add_cluster(edge, backend, owner, number)));
-    let mut watches = Vec::new();
-    for tenant in tenants {
-        while lease_port(edge, &tenant) == 200 {}
-        let host = format!("{tenant}.example.org");
-        loop {
-            let mut connection = edge.connect(&host).unwrap();
-            connection
-                .send(format!("GET /watch HTTP/1.1\r\nHost: {host}\r\n\r\n"))
-                .unwrap();
-            if !connection
-                .take_through(b"\r\n\r\n")
-                .unwrap()
-                .starts_with(b"HTTP/1.1 200")
-            {
-                break;
-            }
-            watches.push(connection);
-        }
-    }
-    watches
 }

@@ -43,6 +43,50 @@ pub(crate) struct Cgroups {
     folder: PathBuf,
 }
 
+/// A cgroup with a CPU weight, as systemd makes one for a unit with `CPUWeight=`. Its processes must end before it is dropped.
+#[derive(Debug)]
+pub struct WeightedCgroup {
+    name: String,
+}
+
+impl WeightedCgroup {
+    /// Moves a process into a new cgroup. Other cgroups have the weight 100.
+    ///
+    /// # Errors
+    /// Without root, or without the CPU controller.
+    pub fn enclose(pid: u32, weight: u32) -> Result<Self> {
+        let name = prefix_of(std::process::id())? + &pid.to_string();
+        let cgroup = Self { name: name.clone() };
+        with_all(move |cgroups| {
+            cgroups.make(&name)?;
+            let mut is_weighted = false;
+            for hierarchy in &cgroups.hierarchies {
+                let folder = cgroups.parent(hierarchy).join(&name);
+                for (file, value) in [("cpu.weight", weight), ("cpu.shares", weight * 1024 / 100)] {
+                    if folder.join(file).exists() {
+                        fs::write(folder.join(file), value.to_string())?;
+                        is_weighted = true;
+                    }
+                }
+                fs::write(folder.join("cgroup.procs"), pid.to_string())?;
+            }
+            if !is_weighted {
+                bail!("no cgroup hierarchy has the CPU controller: enable it");
+            }
+            Ok(())
+        })?;
+        Ok(cgroup)
+    }
+}
+
+impl Drop for WeightedCgroup {
+    fn drop(&mut self) {
+        let name = self.name.clone();
+        // `./x test` reports a cgroup that is left behind.
+        let _ = with_all(move |cgroups| cgroups.remove(&name));
+    }
+}
+
 /// Start of the names of all cgroups that a process makes for its hosts.
 ///
 /// Pids are small and alike in the namespaces of `./x test`, and cgroups are the whole machine's.
