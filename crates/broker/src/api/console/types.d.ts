@@ -62,7 +62,7 @@ export interface Applications {
   urls: string[];
   ports: { service: string; address: string }[];
   unready: { kind: string; namespace: string; name: string; ready: number; wanted: number; pod: string | null; reason: string | null; events: string[]; command: string }[];
-  volumes: { claim: string; used_bytes: number; capacity_bytes: number; space_percent?: number }[];
+  volumes: { claim: string; used_bytes: number; capacity_bytes: number; space_percent?: number; inodes_percent?: number }[];
   truncated: boolean;
   as_of?: string;
 }
