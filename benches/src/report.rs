@@ -63,10 +63,11 @@ fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
         text,
         "\
 The router runs behind its node guard, beside NGINX, HAProxy, Caddy and a proxy built on pingora behind an equivalent nftables
-firewall. Each figure is the median of all rounds, and lower is better. The ratio is the router's cost divided by that of the best
-peer, with its 95 % confidence interval. If that interval includes 1, the run shows no difference.
+firewall. Each figure is the median of all rounds, and lower is better. The ratio is the router's cost divided by that of the
+alternative with the lowest median, with its 95 % confidence interval. If that interval includes 1, the run shows no difference.
+The [glossary](../reference/glossary.md) explains the terms.
 
-| Measurement | Unit | Router | NGINX | HAProxy | pingora | Caddy | Ratio to the best peer |
+| Measurement | Unit | Router | NGINX | HAProxy | pingora | Caddy | Ratio to the best alternative |
 |---|---|---|---|---|---|---|---|"
     )?;
     for summary in &summaries {
@@ -179,9 +180,9 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
 `./x bench router --rounds {rounds} --seconds {seconds}` writes this page, and prints each figure's range. The raw numbers and the configurations are in `target/results`.
 
 - Each contender has one thread, pinned to core {core}. Client and backend share core {rig}. There are
-  {rounds} rounds; in each, every contender gets the same load in turn, and the order rotates. The memory
+  {rounds} rounds; in each, every contender gets the same load in turn, for one *window*, and the order rotates. The memory
   rows and the noisy neighbour start a new process for each window, and have at most {RESTART_ROUNDS} rounds.
-- The router's network namespace has the node guard of an edge host, and the peers' has
+- The router's network namespace has the node guard of an edge host, and the alternatives' has
   [an nftables firewall](../../benches/src/firewall.rs). Each run checks that both drop an unlisted port, and track
   neither client nor backend connections. Client and backend are connected by veth links.
 - On a veth link, the sender's core also receives the packet. So CPU rows include the filtering of what a contender
@@ -209,9 +210,9 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   stalls decide the p99 of a whole window.
 - The page is {PAGE_IMAGES} images of {image_kb} kB, requested at once over a line of {slow_line}.
   The download is {download_mib} MiB from a backend behind a line of {long_line}; the kernel
-  sizes the peers' socket buffers. Both use a new HTTP/2 connection, and are timed from h2load's start to its exit.
+  sizes the alternatives' socket buffers. Both use a new HTTP/2 connection, and are timed from h2load's start to its exit.
 - Memory is the proportional set size of a new process while no other contender runs, without the kernel's socket buffers. The
-  peak is taken during the four request rows. The idle figure is the growth for {idle} TLS 1.3
+  peak is taken during the four HTTP/1.1 and HTTP/2 request rows. The idle figure is the growth for {idle} TLS 1.3
   connections that carried one request each. Active connections use HTTP/1.1, and {ACTIVE_AT_A_TIME} of them have a request in flight.
 - NGINX and HAProxy are Debian testing's, with their own libraries, and
   [tuned](../../benches/src/contenders): upstream keep-alive; for NGINX 64 KiB buffers and no response

@@ -147,7 +147,7 @@ fn without_the_router_there_is_no_ratio() {
         .windows
         .retain(|window| window.contender != Contender::Router);
     let text = document(&record) + &tables(&record);
-    assert!(!text.contains("Ratio to the best peer"), "{text}");
+    assert!(!text.contains("Ratio to the best alternative"), "{text}");
     assert!(
         text.contains("| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % |  |  | 6 |"),
         "{text}"

@@ -54,7 +54,7 @@ impl Path {
 
     pub(crate) fn title(self) -> &'static str {
         match self {
-            Self::ListedAddress => "Visitor to an edge host's listed address",
+            Self::ListedAddress => "Visitor to an edge host's main address",
             Self::VirtualAddress => "Visitor to its virtual address",
             Self::SecondCard => "Visitor to its second network card",
             Self::ToCluster => "Edge host to an endpoint",

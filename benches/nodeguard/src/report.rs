@@ -115,7 +115,8 @@ fn write_paths(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(text, "## Round trips
 
 CPU time of a one-byte round trip on an open TCP connection, in µs: the median, with the range over all rounds in parentheses. The
-ratio is nodeguard's time divided by that of a plain nftables firewall, which accepts established flows in its first rule.
+ratio is [nodeguard's](../design/nodeguard.md) time divided by that of a plain nftables firewall, which accepts established flows in its first rule.
+The [glossary](../reference/glossary.md) explains the terms.
 
 | Path | No firewall | nftables | nodeguard | Ratio |
 |---|---|---|---|---|")?;
@@ -279,7 +280,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   connections. They also check no reverse path and do not filter pods. Calico, Cilium and Talos themselves are not measured.
 - Policy changes are timed by wall clock on one core, over {change_rounds} rounds: `nft` and `ipset` from start to exit, with their input
   files already written; the daemon from the peer file's arrival to its response,
-  which includes reading the file, the safeguards and saving the policy. Every peer has an IPv4 and an IPv6 address.
+  which includes reading the file, the [lockout safeguards](../../ARCHITECTURE.md#nodeguard-the-life-of-a-policy-and-of-a-packet) and saving the policy. Every peer has an IPv4 and an IPv6 address.
 
 Node types:
 ",

@@ -39,6 +39,7 @@ fn totals(page: &mut String, record: &Record) -> fmt::Result {
         page,
         "Each figure is the CPU time per request with {CONNECTIONS} requests in flight: the median of {} rounds, with the range in parentheses. Every round
 measures both set-ups, in alternating order, and ratios are computed within a round. The peer set-up is built from NGINX and nftables. A local pod runs on the ingress controller's worker.
+The [glossary](../reference/glossary.md) explains the terms.
 
 | Request | Gatehouse, µs | Peer set-up, µs | Ratio |
 |---|---|---|---|",

@@ -29,7 +29,10 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
         text,
         "Milliseconds from sending a change until its commit returns, until a plain watch receives it, and until it \
          is active in the router's snapshot. Times are the median / 90th / 99th percentile of all changes. The \
-         ratio compares the medians within each round.\n"
+         ratio compares the medians within each round.\n\
+         In a router, the *follower* watches the store, and the [control plane](../design/router.md#the-control-plane) \
+         publishes the routes in an immutable *snapshot*, which requests read.\n\
+         The [glossary](../reference/glossary.md) explains the terms.\n"
     )?;
     writeln!(
         text,
