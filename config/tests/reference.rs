@@ -20,6 +20,22 @@ A file is one YAML document of at most 1 MiB and 64 nesting levels, without tags
 A duration needs a unit, from `ms` to `w` and `y` (365 days): `90s`, `1h30m`, `1.5h` or `7 days`. Sizes use binary units: `20GiB`, `20Gi` or `1.5 GiB`.
 The `check` commands and `--check` options warn about an amount that is far from its field's usual values, and open every path in the file as the
 user who runs them.
+
+The [glossary](glossary.md) explains the terms, and these pages explain what each file is for:
+
+| file | read by | explained in |
+|---|---|---|
+| `router.yaml`, `routes.d/*.yaml` | The router | [Run a router](../operator/standalone/router.md), [Public certificates](../operator/router/acme.md), [Traffic limits](../operator/router/traffic-limits.md), [TCP ports](../operator/router/tcp-ports.md) |
+| `nodeguard.yaml`, `peers.d/*.yaml` | The node guard | [Run the node guard](../operator/standalone/nodeguard.md), [The node guard's rules](../design/nodeguard-rules.md) |
+| `registrar.yaml` | The registrar | [Run a route registry](../operator/standalone/registry.md) |
+| `cluster.yaml` | The provisioner | [Run a single cluster](../operator/standalone/cluster.md), [Add-ons](../operator/clusters/add-ons.md), [Encryption in transit](../operator/clusters/encryption.md), [Your own domains](../tenant/ingress.md#your-own-domains) |
+| `broker.yaml`, `plans.yaml` | The broker | [Run a broker](../operator/standalone/broker.md), [Accounts, quotas and plans](../operator/broker/broker.md), [Logins](../operator/broker/logins.md), [The fleet page](../operator/monitoring.md#the-fleet-page) |
+| `pool.yaml`, `openstack.yaml` | The broker's host provider | [Hosts for clusters](../operator/broker/host-providers.md), [Hosts from OpenStack](../operator/broker/openstack.md) |
+| `platform.yaml` | The provisioner | [Manage the platform](../operator/platform.md), [Back up and recover](../operator/platform-recovery.md) |
+
+In a host name such as api-NAME.ZONE, NAME is the cluster's `name` and ZONE is its `dns.zone`. In the sections on `broker.yaml` and `plans.yaml`, *a platform* is
+a client of the [Open Service Broker API](../tenant/ordering.md), such as Cloud Foundry, and the *marketplace* is that client's list of services.
+In the section on `openstack.yaml`, *that file* is the clouds.yaml that the field `clouds` names.
 ";
 
 /// Where files of a kind usually stand.
