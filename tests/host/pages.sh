@@ -207,7 +207,7 @@ TEXT
     cat <<'TEXT'
 
 kubeadm is finished when all nodes are ready. By that point, `provisioner apply` has also set up etcd encryption, etcd authentication and
-the node guards. It then installs DNS, the ingress controller and routes, and checks all hosts again. The rerun compares `apply` with
+the [node guards](../operator/clusters/firewall.md). It then installs DNS, the ingress controller and routes, and checks all hosts again. The rerun compares `apply` with
 `kubeadm upgrade apply` to the same version. The [timeline](provisioner-kubeadm-current.svg) shows one run.
 
 ## Method
