@@ -64,12 +64,10 @@ fn a_pipeline_runs_a_cluster_and_finds_the_causes_of_its_mistakes() {
 
 /// The final backup has the first claim, and the cluster is lost after a restore point of the second.
 fn a_claim_that_was_created_again(platform: &mut Platform, user: &Person, id: &str) {
-    let undelete = |platform: &Platform| {
-        wait::until_ok("the undelete", || {
-            user.shell("gatehouse undelete shop; gatehouse use shop")
-                .succeed()
-        })
-        .unwrap();
+    let undelete = |platform: &mut Platform| {
+        let script = || user.shell("gatehouse undelete shop; gatehouse use shop");
+        let restored = || wait::until_ok("the undelete", || script().succeed());
+        platform.while_reimaging(restored).unwrap();
         platform.site.load_shop(&["h1"]).unwrap();
     };
     undelete(platform);
@@ -84,9 +82,9 @@ fn a_claim_that_was_created_again(platform: &mut Platform, user: &Person, id: &s
     })
     .unwrap();
     run(user, "gatehouse volume backup shop");
-    platform.fleet(&["delete", id, "--skip-backup"]).unwrap();
-    let deletion = user.shell("gatehouse delete shop --yes");
-    platform.while_reimaging(|| deletion.run()).unwrap();
+    platform
+        .fleet(&["delete", id, "--skip-backup", "--yes"])
+        .unwrap();
     undelete(platform);
     let shown = prints(
         user,
