@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::environment::Environment;
 use super::leader_client::{ClusterDirectory, LeaderClient, LeaderTerm};
-use super::roster::{Member, Replica, Roster, member_key, replica_key};
+use super::roster::{Member, Replica, Roster, is_current_term, member_key, replica_key};
 use crate::state::replica;
 use crate::storage::database::keys;
 use crate::storage::{backups, mirror};
@@ -60,6 +60,10 @@ impl Follower {
         let (Some(own), Some(leader)) = (member, self.other_leader(&roster)) else {
             return Ok(());
         };
+        // The commit also fails after this term. Otherwise a promotion, which deletes this broker's record, could make it look unchanged.
+        if !is_current_term(&mut transaction, leader.lease).await? {
+            return Ok(());
+        }
         let is_in_sync = roster.is_in_sync(&self.id);
         {
             let mut state = self.lock();
