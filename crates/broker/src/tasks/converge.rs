@@ -34,7 +34,12 @@ pub(super) fn reconcile(session: &Session<'_>, title: &str) -> Result<(), Failur
                     .count()
                     .min(session.shape.count(*role))
         };
-        match result.and(filled) {
+        let outcome = match result {
+            // A dead master is replaced only in a filled shape, so the lack of a host is what the operator must fix.
+            Err(failure) if failure.kind == FailureKind::Unreachable => filled.and(Err(failure)),
+            result => result.and(filled),
+        };
+        match outcome {
             Ok(()) if !after.is_settled => {}
             Err(_) if Role::ALL.iter().any(has_discarded) => {}
             result => return result,
