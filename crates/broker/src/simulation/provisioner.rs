@@ -72,6 +72,7 @@ impl World {
             } else if machine.seen_down.is_some() && cluster.down_since(node).is_none() {
                 self.machine_mut(slot).seen_down = None;
             }
+            self.machine_mut(slot).has_returned |= is_up;
             self.report_databases(self.machine(slot), &mut report);
         }
         if report.problems.is_empty() {

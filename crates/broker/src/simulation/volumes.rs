@@ -127,10 +127,8 @@ impl World {
                 is_accepted || (limit > 0 && lost <= limit),
                 "rule 1: a volume goes too far back in time",
             );
-            self.machines
-                .get_mut(key)
-                .expect("it was just read")
-                .rolled_back = Some(self.time);
+            let machine = self.machines.get_mut(key).expect("it was just read");
+            (machine.rolled_back, machine.has_returned) = (Some(self.time), false);
         }
         if self.is_reachable(&machine) && !self.is_up(&machine) && !portable.is_empty() {
             self.count("move from a broken worker");
@@ -152,9 +150,9 @@ impl World {
         machine.volumes.append(&mut machine.databases);
     }
 
-    /// A disk with data that was rolled back stays for its time, unless two newer ones do.
+    /// A disk with data that was rolled back stays for its time, unless two newer ones do, or its worker has returned.
     pub(super) fn check_release_of_data(&mut self, machine: &Machine) {
-        let Some(since) = machine.rolled_back else {
+        let Some(since) = machine.rolled_back.filter(|_| !machine.has_returned) else {
             return;
         };
         let newer = self

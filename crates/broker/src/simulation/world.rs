@@ -86,6 +86,8 @@ pub(super) struct Machine {
     pub(super) databases: Vec<String>,
     /// When its databases were restored elsewhere, which left their newest data only here.
     pub(super) rolled_back: Option<Millis>,
+    /// Whether a health check has found it working since then. Such a worker is no longer kept for that data.
+    pub(super) has_returned: bool,
     /// Whether anybody has asked for its replacement.
     pub(super) is_unwanted: bool,
     /// Whether the operator has accepted the loss of its volumes.
@@ -156,6 +158,7 @@ impl Machine {
             volumes: Vec::new(),
             databases: Vec::new(),
             rolled_back: None,
+            has_returned: false,
             is_unwanted: false,
             is_written_off: false,
             seen_down: None,
