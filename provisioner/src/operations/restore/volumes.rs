@@ -136,9 +136,10 @@ impl Recovery<'_> {
             }
         }
         restore(site, &view, transfers.clone(), self.undo)?;
-        transfers
-            .iter()
-            .try_for_each(|it| transfer::announce_later_claim(site, it))
+        for restored in &transfers {
+            transfer::announce_later_claim(site, restored);
+        }
+        Ok(())
     }
 }
 

@@ -250,19 +250,25 @@ fn restored(entry: &Entry) -> Map<String, Value> {
 
 /// Tells the operator and the tenant if a restored volume's claim was deleted and created again before the cluster was lost.
 ///
-/// The earlier claim's data is the one that fits the restored objects, such as a Secret with the database's password.
-pub(crate) fn announce_later_claim(site: &Site<'_>, transfer: &Transfer) -> Result<()> {
+/// The earlier claim's data is the one that fits the restored objects, such as a Secret with the database's password. Only a
+/// cluster's restore calls this: whoever restores a single claim has chosen its restore point.
+pub(crate) fn announce_later_claim(site: &Site<'_>, transfer: &Transfer) {
     let Origin::Backup(backup, entry) = &transfer.from else {
-        return Ok(());
+        return;
     };
     let Some(later) = backup.catalog.later_claim(entry) else {
-        return Ok(());
+        return;
     };
-    let volume = &transfer.volume;
-    let warning = later_claim_notice(&volume.claim(), &later.taken);
+    let claim = transfer.volume.claim();
+    let warning = later_claim_notice(&claim, &later.taken);
     site.environment.notice(&format!("warning: {warning}"));
     let annotations = json!({"metadata": {"annotations": {volume::LATER_CLAIM: later.taken}}});
-    patch(site, volume.name(), &annotations)
+    // The data is in service, and a repeated restore would skip this volume.
+    if let Err(error) = patch(site, transfer.volume.name(), &annotations) {
+        site.environment.notice(&format!(
+            "warning: the volume of {claim} could not be annotated, so the cluster's status will not repeat this warning: {error:#}"
+        ));
+    }
 }
 
 /// Tells the operator and the tenant how old the data is.
