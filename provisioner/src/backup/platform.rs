@@ -23,13 +23,12 @@ use crate::host::site::Site;
 use crate::model::plan::action::PlatformBackup;
 use crate::model::render::platform::broker::{CONFIG, POOL, SSH_DIRECTORY, SSH_KEY, configs_for};
 use crate::model::render::platform::{
-    BUNDLES, Platform, Record, STORE_CONFIG, SshKey, Store, etcd_config,
+    BUNDLES, PROVISIONER, Platform, Record, STORE_CONFIG, SshKey, Store, etcd_config,
 };
 
 pub(crate) const FORMAT: u32 = 1;
 const MAX_HEADER_BYTES: u64 = 16 << 20;
 pub(crate) const BACKUPS: &str = "/var/lib/gatehouse/backups";
-pub(crate) const PROVISIONER: &str = "/usr/local/bin/provisioner";
 
 /// What a file's archive holds, and all that is extracted from one.
 fn members() -> Vec<String> {

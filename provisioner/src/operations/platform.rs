@@ -43,7 +43,7 @@ use crate::model::error::Error;
 pub use crate::model::plan::action::{OffsiteRepository, PlatformBackup};
 use crate::model::plan::{Plan, View};
 use crate::model::problem::Problem;
-use crate::model::render::platform::{Platform, Record};
+use crate::model::render::platform::{PROVISIONER, Platform, Record};
 use crate::phases::platform::report;
 use crate::planning::survey::Wanted;
 pub use crate::planning::survey::platform::secrets::Secret;
@@ -221,7 +221,7 @@ pub fn back_up(
     let taken = daemon::timestamp::unix_seconds(now).to_string();
     let _ = site.run(
         &host,
-        &[archive::PROVISIONER, "platform", "backup", "taken", &taken],
+        &[PROVISIONER, "platform", "backup", "taken", &taken],
         "",
     );
     Ok(())

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crate::route::RouteTable;
+use crate::tls::FIRST_CERTIFICATE;
 use crate::wire::host::NormalizedHost;
 
 /// Names of one kind that are told in a period, at most. None is told twice in one.
@@ -41,7 +42,8 @@ pub(super) fn log(name: &str, routes: &RouteTable) {
             tracing::warn!(
                 name,
                 tenant,
-                help = "see its order at /acme on the admin address, or configure `acme`, or run `router init` to create test certificates",
+                help =
+                    format!("see its order at /acme on the admin address, or {FIRST_CERTIFICATE}"),
                 "TLS handshake rejected: the host has a route but no certificate"
             );
         }

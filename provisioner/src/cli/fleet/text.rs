@@ -1,7 +1,6 @@
 //! The broker's reports as text.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use broker::fleet::{
     Details, Due, Fleet, FleetUpgrade, FleetUpgradeState, Node, OperationReport, Problem, Seconds,
@@ -11,6 +10,7 @@ use broker::model::infrastructure::{BrokerState, Infrastructure, PoolState};
 use broker::model::record::{Chore, OperationState, Phase, Subject};
 use daemon::output::printable;
 use daemon::table::table;
+use serde::Serialize;
 
 /// Clusters that are named for each reason to wait. The JSON has all.
 const NAMED: usize = 5;
@@ -430,11 +430,7 @@ fn problem(problem: &Problem) -> String {
 }
 
 fn due(due: &Due, now: Seconds) -> String {
-    let task = match due.task {
-        Chore::VolumeBackup => "volume-backup".to_owned(),
-        task => word(task),
-    };
-    format!("{task} {}", relative(due.at, now))
+    format!("{} {}", word(due.task), relative(due.at, now))
 }
 
 /// A table after an empty line, or nothing without rows.
@@ -463,9 +459,10 @@ fn quotes(heading: &str, items: impl Iterator<Item = String>) -> String {
     }
 }
 
-/// The name of a one-word variant.
-fn word(value: impl Debug) -> String {
-    format!("{value:?}").to_lowercase()
+/// The name that a variant without fields has in JSON.
+fn word(value: impl Serialize) -> String {
+    let name = serde_json::to_value(value).unwrap_or_default();
+    name.as_str().unwrap_or_default().to_owned()
 }
 
 /// `2026-12-26 02:00 UTC`.

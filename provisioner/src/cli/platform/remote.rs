@@ -10,12 +10,12 @@ use clap::Args;
 use config::platform::PlatformSpec;
 use daemon::output;
 
-use crate::backup::platform::PROVISIONER;
 use crate::cli::SpecArgs;
 use crate::cli::audit::OPERATOR;
 use crate::cli::scope::Scope;
 use crate::host::remote::attached;
 use crate::model::input::read_as;
+use crate::model::render::platform::PROVISIONER;
 use crate::operations::platform;
 
 pub(super) const DEFAULT_FILE: &str = "platform.yaml";

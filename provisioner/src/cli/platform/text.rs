@@ -1,6 +1,5 @@
 //! What `provisioner platform` prints.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
@@ -16,7 +15,7 @@ use crate::operations::platform::{AuditEntry, PlatformStatus};
 pub(super) fn status(status: &PlatformStatus) -> String {
     let mut text = hosts(&status.hosts);
     if !status.versions.is_empty() {
-        section(&mut text, "gatehouse", &versions(&status.versions), &[]);
+        section(&mut text, "gatehouse", &versions(status), &[]);
     }
     match &status.etcd {
         Some(etcd) => section(
@@ -64,15 +63,9 @@ pub(super) fn status(status: &PlatformStatus) -> String {
     text + &warnings(status)
 }
 
-/// Each version with the hosts that run it.
-fn versions(by_host: &BTreeMap<String, String>) -> String {
-    let mut by_version = BTreeMap::<&str, Vec<&str>>::new();
-    for (host, version) in by_host {
-        by_version.entry(version).or_default().push(host);
-    }
-    let describe =
-        |(version, hosts): (&str, Vec<&str>)| format!("{version} on {}", hosts.join(", "));
-    Vec::from_iter(by_version.into_iter().map(describe)).join("; ")
+fn versions(status: &PlatformStatus) -> String {
+    let describe = |(version, hosts)| format!("{version} on {hosts}");
+    Vec::from_iter(status.hosts_by_version().map(describe)).join("; ")
 }
 
 fn warnings(status: &PlatformStatus) -> String {

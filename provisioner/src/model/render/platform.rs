@@ -36,6 +36,8 @@ pub(crate) const ROUTER_ADMIN: SocketAddrV4 =
     SocketAddrV4::new(Ipv4Addr::LOCALHOST, ports::ROUTER_ADMIN);
 pub(crate) const BROKER_ADMIN: SocketAddrV4 =
     SocketAddrV4::new(Ipv4Addr::LOCALHOST, ports::BROKER_ADMIN);
+/// Where the platform installs this program on its hosts.
+pub(crate) const PROVISIONER: &str = "/usr/local/bin/provisioner";
 /// The broker's bundles, each in a directory that is named after its content.
 pub(crate) const BUNDLES: &str = "/opt/gatehouse/bundles";
 /// A router's file that only names the store, for `router registry copy`.
@@ -361,7 +363,7 @@ fn renewal(host: &Host, has_replication: bool) -> Component {
     }
     let service = format!(
         "[Unit]\nDescription=Renew the Gatehouse platform's certificates\n\n\
-         [Service]\nType=oneshot\nExecStart=/usr/local/bin/provisioner platform renew {} {}\n",
+         [Service]\nType=oneshot\nExecStart={PROVISIONER} platform renew {} {}\n",
         host.name, host.address
     );
     let timer = "[Timer]\nOnBootSec=0\nOnCalendar=hourly\nOnClockChange=yes\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n";

@@ -21,14 +21,14 @@ use daemon::timestamp::{rfc3339, unix_seconds};
 use crate::backup::platform::offsite::{
     Content, FROZEN, HEADER, Ledger, Origin, Repository, STAGE,
 };
-use crate::backup::platform::{BACKUPS, FORMAT, Header, PROVISIONER};
+use crate::backup::platform::{BACKUPS, FORMAT, Header};
 use crate::host::environment::CancelToken;
 use crate::host::site::Site;
 use crate::model::input::read_as;
 use crate::model::plan::action::OffsiteRepository;
 use crate::model::render::platform::broker::{CONFIG, PLANS, POOL, SSH_DIRECTORY};
 use crate::model::render::platform::{
-    BROKER_USER, BUNDLES, ROUTER_USER, Record, STORE_CONFIG, Store, offsite,
+    BROKER_USER, BUNDLES, PROVISIONER, ROUTER_USER, Record, STORE_CONFIG, Store, offsite,
 };
 use crate::model::untrusted;
 use crate::phases::platform::report;

@@ -20,7 +20,7 @@ use crate::model::pki::LIFETIME;
 use crate::model::plan::Seen;
 use crate::model::problem::{Code, Problem, messages};
 use crate::model::render::platform::broker::OPENSTACK;
-use crate::model::render::platform::{Platform, Record, words};
+use crate::model::render::platform::{PROVISIONER, Platform, Record, words};
 use crate::model::state::isolation::guard;
 use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
@@ -74,17 +74,34 @@ impl PlatformStatus {
 
     /// One line for each problem, with all hosts that have it.
     fn obstacles(&self) -> Vec<String> {
-        let mut hosts_by_problem = BTreeMap::<String, Vec<&str>>::new();
-        for (name, problem) in self.host_problems() {
-            hosts_by_problem
-                .entry(problem.to_string())
-                .or_default()
-                .push(name);
-        }
-        let line =
-            |(problem, hosts): (String, Vec<&str>)| format!("{}: {problem}", hosts.join(", "));
-        Vec::from_iter(hosts_by_problem.into_iter().map(line))
+        let problems = self
+            .host_problems()
+            .map(|(host, problem)| (host, problem.to_string()));
+        let lines = group_hosts(problems).map(|(problem, hosts)| format!("{hosts}: {problem}"));
+        lines.collect()
     }
+
+    /// Each version of Gatehouse, with a list of the hosts that run it.
+    pub(crate) fn hosts_by_version(&self) -> impl Iterator<Item = (&String, String)> {
+        group_hosts(
+            self.versions
+                .iter()
+                .map(|(host, version)| (host.as_str(), version)),
+        )
+    }
+}
+
+/// Each distinct value, with a comma-separated list of the hosts that have it.
+fn group_hosts<'a, T: Ord>(
+    values: impl Iterator<Item = (&'a str, T)>,
+) -> impl Iterator<Item = (T, String)> {
+    let mut groups = BTreeMap::<T, Vec<&str>>::new();
+    for (host, value) in values {
+        groups.entry(value).or_default().push(host);
+    }
+    groups
+        .into_iter()
+        .map(|(value, hosts)| (value, hosts.join(", ")))
 }
 
 /// Checks every edge host, and requests the broker through its router. Changes nothing.
@@ -121,13 +138,7 @@ pub fn status(wanted: &Wanted, environment: &Environment<'_>) -> Result<Platform
 
 /// The broker asks the cloud only when it needs to, so nothing else shows that a credential has expired.
 fn check_openstack(site: &Site<'_>, broker: &str) -> Option<String> {
-    let check = [
-        "/usr/local/bin/provisioner",
-        "openstack",
-        "--file",
-        OPENSTACK,
-        "check",
-    ];
+    let check = [PROVISIONER, "openstack", "--file", OPENSTACK, "check"];
     let error = site.run(broker, &check, "").err()?;
     let reason = untrusted::line(&format!("{error:#}"));
     Some(format!(
@@ -175,17 +186,15 @@ fn inspect(
     unreachable: &BTreeMap<String, String>,
 ) -> Result<PlatformStatus> {
     let probe = words(&format!(
-        "/usr/local/bin/provisioner platform probe {}",
+        "{PROVISIONER} platform probe {}",
         site.spec.dns.zone
     ));
+    let version = words(&format!("{PROVISIONER} --version"));
     let found = wanted.look_at_platform(
         site,
         &[
             ("probe".to_owned(), Call::Command(probe)),
-            (
-                VERSION.to_owned(),
-                Call::Command(words("/usr/local/bin/provisioner --version")),
-            ),
+            (VERSION.to_owned(), Call::Command(version)),
             (FLEET.to_owned(), Call::Command(fleet_query())),
         ]
         .into(),

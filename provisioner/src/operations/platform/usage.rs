@@ -9,10 +9,9 @@ use broker::model::record::Phase;
 use config::ports::ETCD_PEER;
 use serde::de::DeserializeOwned;
 
-use crate::backup::platform::PROVISIONER;
 use crate::host::site::{Site, all};
 use crate::model::plan::View;
-use crate::model::render::platform::{REGISTRY_PORT, Record, Source};
+use crate::model::render::platform::{PROVISIONER, REGISTRY_PORT, Record, Source};
 use crate::phases::platform::pool;
 use crate::planning::survey::platform::review::{Cluster, HostState, PoolHost, Usage};
 

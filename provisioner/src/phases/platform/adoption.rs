@@ -10,8 +10,8 @@ use broker::storage::sealed_order::claimed_time;
 use config::cluster::Host;
 
 use super::pool::{self, PARALLEL_LOGINS};
-use crate::backup::platform::PROVISIONER;
 use crate::host::site::{Site, all};
+use crate::model::render::platform::PROVISIONER;
 use crate::model::untrusted;
 
 const ORDER: &str = "/var/lib/gatehouse/order";

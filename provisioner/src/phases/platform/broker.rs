@@ -9,12 +9,12 @@ use broker::fleet::{Fleet, FleetUpgrade, FleetUpgradeState};
 use broker::model::obstacle::Obstacle;
 use linking::capability::Capability;
 
-use crate::backup::platform::{self as archive, PROVISIONER, discard_snapshot};
+use crate::backup::platform::{self as archive, discard_snapshot};
 use crate::host::site::Site;
 use crate::host::wait::listed;
 use crate::model::bundle::{Bundle, Item, MANIFEST};
 use crate::model::render::platform::broker::{FENCE_UNIT, POOL};
-use crate::model::render::platform::{BROKER_USER, BUNDLES};
+use crate::model::render::platform::{BROKER_USER, BUNDLES, PROVISIONER};
 use crate::model::untrusted;
 
 /// The name of [`fleet_query`].

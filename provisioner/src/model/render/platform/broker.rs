@@ -8,9 +8,9 @@ use config::platform::Account;
 use serde_json::{Value, json};
 
 use super::{
-    BROKER_ADMIN, BROKER_PORT, BROKER_STORE_TLS, BROKER_TLS, BROKER_UNIT, BROKER_USER, Platform,
-    REGISTRY_PORT, REPLICATION_PORT, Record, SshKey, etcd_endpoints, etcd_store, merged, secret,
-    trusted_cas, words,
+    BROKER_ADMIN, BROKER_PORT, BROKER_STORE_TLS, BROKER_TLS, BROKER_UNIT, BROKER_USER, PROVISIONER,
+    Platform, REGISTRY_PORT, REPLICATION_PORT, Record, SshKey, etcd_endpoints, etcd_store, merged,
+    secret, trusted_cas, words,
 };
 use crate::model::render::{at, authority, empty, etcd, live, unit_file, yaml};
 
@@ -233,7 +233,7 @@ fn config(platform: &Platform, host: &Host) -> Value {
         Some(_) => ("openstack", OPENSTACK),
         None => ("pool", POOL),
     };
-    let built_in = json!({"command": ["/usr/local/bin/provisioner", command, "--file", file]});
+    let built_in = json!({"command": [PROVISIONER, command, "--file", file]});
     let mut generated = json!({
         "listen": at(host.address, BROKER_PORT),
         "admin": BROKER_ADMIN,

@@ -3,7 +3,7 @@
 use agent::component::{Component, File};
 use config::platform::FILES;
 
-use super::Platform;
+use super::{PROVISIONER, Platform};
 use crate::model::render::{empty, item, live, unit_file, yaml};
 
 pub(crate) const SERVICE: &str = "gatehouse-offsite-backup.service";
@@ -16,12 +16,14 @@ pub(crate) fn config_path() -> String {
 }
 
 pub(super) fn component(platform: &Platform) -> Component {
-    let service = "[Unit]\nDescription=Back up the Gatehouse platform to other storage, if that is due\n\n\
-        [Service]\nType=oneshot\nExecStart=/usr/local/bin/provisioner platform backup scheduled\n\
-        LogLevelMax=notice\nSyslogLevel=notice\nNice=10\nIOSchedulingClass=idle\nLimitCORE=0\n";
+    let service = format!(
+        "[Unit]\nDescription=Back up the Gatehouse platform to other storage, if that is due\n\n\
+        [Service]\nType=oneshot\nExecStart={PROVISIONER} platform backup scheduled\n\
+        LogLevelMax=notice\nSyslogLevel=notice\nNice=10\nIOSchedulingClass=idle\nLimitCORE=0\n"
+    );
     let timer = "[Timer]\nOnActiveSec=10\nOnUnitInactiveSec=30\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n";
     let mut files = vec![
-        unit_file(SERVICE, service.to_owned()),
+        unit_file(SERVICE, service),
         unit_file(TIMER, timer.to_owned()),
     ];
     if let Some(backups) = &platform.source.spec.backups {
