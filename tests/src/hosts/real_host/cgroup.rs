@@ -61,14 +61,14 @@ impl WeightedCgroup {
             cgroups.make(&name)?;
             let mut is_weighted = false;
             for hierarchy in &cgroups.hierarchies {
-                let folder = cgroups.parent(hierarchy).join(&name);
+                let directory = cgroups.parent(hierarchy).join(&name);
                 for (file, value) in [("cpu.weight", weight), ("cpu.shares", weight * 1024 / 100)] {
-                    if folder.join(file).exists() {
-                        fs::write(folder.join(file), value.to_string())?;
+                    if directory.join(file).exists() {
+                        fs::write(directory.join(file), value.to_string())?;
                         is_weighted = true;
                     }
                 }
-                fs::write(folder.join("cgroup.procs"), pid.to_string())?;
+                fs::write(directory.join("cgroup.procs"), pid.to_string())?;
             }
             if !is_weighted {
                 bail!("no cgroup hierarchy has the CPU controller: enable it");
