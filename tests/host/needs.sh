@@ -55,7 +55,7 @@ packages_for() {
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
             hosts | libvirt | openstack) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
-            qemu) echo "$NEEDS_QEMU $NEEDS_CONDA" ;;
+            qemu-*) echo "$NEEDS_QEMU $NEEDS_CONDA" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
             benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD" ;;
             *-release) echo git:git ;;
@@ -72,7 +72,7 @@ download() {
         case $need in
             nextest) tool cargo-nextest "$NEXTEST" ;;
             hosts) as_root_x make-host-root ;;
-            qemu) qemu_root ;;
+            qemu-*) qemu_root "${need#qemu-}" ;;
             libvirt) (export GATEHOUSE_HOST_RELEASE=bookworm && host_root) && libvirt_root ;;
             openstack) as_root_x make-openstack-root ;;
             parts) build_parts ;;

@@ -183,7 +183,8 @@ drills_tier() {
     all=$CLUSTER
     for name in $names; do
         case $name in
-            debian_kernel) all="$all qemu postgres $WIREGUARD" ;;
+            debian_kernel) all="$all qemu-bookworm postgres $WIREGUARD" ;;
+            tutorial_in_qemu) all="$all qemu-trixie $PLAYGROUND" ;;
             libvirt) all="$all libvirt pebble:pebble" ;;
             kubeadm) all="$all kubernetes-docker" ;;
             upgrade | mishaps) all="$all kubernetes-previous" ;;

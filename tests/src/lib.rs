@@ -22,6 +22,7 @@ pub mod cluster;
 pub mod edge;
 pub mod folder;
 pub mod guard;
+pub mod guide;
 pub mod hosts;
 pub mod interrupt;
 pub mod process;

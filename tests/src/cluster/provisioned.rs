@@ -30,7 +30,7 @@ use crate::edge::fleet::{Fleet, FleetPlan};
 use crate::folder;
 use crate::hosts::faketime::Clock;
 use crate::hosts::namespace::Host;
-use crate::hosts::real_host::{RealHost, Root};
+use crate::hosts::real_host::{DebianRelease, RealHost, Root};
 use crate::process::Process;
 use crate::program;
 use crate::tool::{Output, Tool};
@@ -141,9 +141,9 @@ impl Site {
     ///
     /// # Errors
     /// If it does not come up.
-    pub fn add_virtual_machine(&mut self, name: &str) -> Result<()> {
+    pub fn add_virtual_machine(&mut self, name: &str, release: DebianRelease) -> Result<()> {
         let mut host = self.new_host(name)?;
-        host.boot_in_qemu(&self.fleet.client.namespace)?;
+        host.boot_in_qemu(release, &self.fleet.client.namespace)?;
         self.take_in(host)
     }
 

@@ -32,6 +32,7 @@ use self::boot::Plan;
 pub use self::boot::{End, boot_host};
 use self::disk::Disk;
 use self::power::Power;
+pub use self::qemu::DebianRelease;
 use self::qemu::Qemu;
 pub use self::root::Root;
 use self::ssh::Keys;
@@ -121,8 +122,8 @@ impl RealHost {
     ///
     /// # Errors
     /// As [`RealHost::boot`].
-    pub fn boot_in_qemu(&mut self, from: &Namespace) -> Result<()> {
-        self.qemu = Some(Qemu::start(&self.disk, &self.host, from)?);
+    pub fn boot_in_qemu(&mut self, release: DebianRelease, from: &Namespace) -> Result<()> {
+        self.qemu = Some(Qemu::start(&self.disk, &self.host, release, from)?);
         wait::until("its sshd", 5 * PATIENCE, || self.succeed(&["true"]).ok())
             .with_context(|| self.last_lines())?;
         self.wait_until_running()
@@ -133,7 +134,7 @@ impl RealHost {
     /// # Errors
     /// If it is on already, or ends before systemd is executed, with the reason.
     pub fn switch_on(&mut self) -> Result<()> {
-        if self.power.is_some() {
+        if self.power.is_some() || self.qemu.is_some() {
             bail!("{} is on already", self.host.name);
         }
         self.boots += 1;
@@ -386,6 +387,9 @@ impl RealHost {
 
     /// Whether it has a first process.
     pub fn is_on(&mut self) -> bool {
+        if let Some(qemu) = &mut self.qemu {
+            return qemu.process.ended().is_none();
+        }
         let power = self.power.as_mut();
         power.is_some_and(|it| it.supervisor.ended().is_none())
     }

@@ -9,6 +9,7 @@ use harness::cluster::parts::Release;
 use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::objects::{ingress, web};
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
+use harness::hosts::real_host::DebianRelease;
 use harness::tool::Tool;
 use harness::wait;
 
@@ -118,7 +119,8 @@ fn a_database_survives_a_power_cut(site: &Site, person: Person) {
 fn a_worker_with_debians_kernel_serves_reboots_and_becomes_what_it_was() {
     let bundle = Bundle::current().unwrap();
     let mut site = Site::start("debian-kernel", &["m1"], bundle.folder()).unwrap();
-    site.add_virtual_machine("w1").unwrap();
+    site.add_virtual_machine("w1", DebianRelease::Bookworm)
+        .unwrap();
     site.install_wireguard_go("m1").unwrap();
     site.write_cluster(&ClusterPlan::new(1, 1)).unwrap();
     let before = site.traces("w1").unwrap();

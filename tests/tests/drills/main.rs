@@ -10,5 +10,6 @@ mod kubeadm_current;
 mod libvirt;
 mod masters;
 mod mishaps;
+mod tutorial_in_qemu;
 mod upgrade;
 mod workers;

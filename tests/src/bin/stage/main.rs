@@ -4,6 +4,8 @@
 //! - `stage MASTERS WORKERS [SPARE...]` is for scripts. It prints an env file that ends with `# ready`, and then reads one
 //!   order from each line of its standard input until that closes. Each is answered by `# ok` or `# failed: WHY`.
 //! - `stage bundle` packs the tests' bundle and prints its path.
+//!
+//! The hosts that `STAGE_QEMU_HOSTS` lists, separated by spaces, are virtual machines with Debian 13's kernel. They stay on.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, reason = "people and scripts read it")]
@@ -21,6 +23,7 @@ use anyhow::{Context, Result, ensure};
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::platform;
 use harness::cluster::provisioned::{Site, ZONE};
+use harness::hosts::real_host::DebianRelease;
 use harness::servers::pebble::Pebble;
 use harness::tool::Tool;
 use harness::{interrupt, program};
@@ -73,9 +76,7 @@ fn with_site<T>(
             packed.folder().to_owned()
         }
     };
-    let hosts = layout.hosts();
-    let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
-    let mut site = Site::start("stage", &hosts, &bundle)?;
+    let mut site = boot(&layout.hosts(), &bundle)?;
     if layout.mode != Mode::Cluster {
         site.fleet.routers.clear();
         let ca = match layout.mode {
@@ -93,6 +94,28 @@ fn with_site<T>(
     let names = format!("127.0.0.1 localhost\n{router} {}\n", names.join(" "));
     site.write("hosts", &names)?;
     action(&mut site, None)
+}
+
+/// Boots the hosts in their order, which decides their addresses.
+fn boot(hosts: &[String], bundle: &Path) -> Result<Site> {
+    let listed = std::env::var("STAGE_QEMU_HOSTS").unwrap_or_default();
+    let emulated = Vec::from_iter(listed.split_whitespace().map(str::to_owned));
+    for name in &emulated {
+        ensure!(
+            hosts.contains(name),
+            "STAGE_QEMU_HOSTS lists {name}, which is not one of the hosts: choose from {}",
+            hosts.join(", ")
+        );
+    }
+    let mut site = Site::start("stage", &[], bundle)?;
+    for name in hosts {
+        if emulated.contains(name) {
+            site.add_virtual_machine(name, DebianRelease::Trixie)?;
+        } else {
+            site.add_host(name)?;
+        }
+    }
+    Ok(site)
 }
 
 /// The absolute path of a bundle that the provisioner accepts.

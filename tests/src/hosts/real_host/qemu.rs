@@ -34,6 +34,29 @@ const MACHINE: &str = "-nodefaults -display none -serial stdio -accel tcg -smp 2
     -drive file=image,format=raw,if=virtio,cache=unsafe \
     -netdev tap,id=card,ifname=card,script=no,downscript=no -device virtio-net-pci,netdev=card,romfile=";
 
+/// The options after `quiet` avoid what is slow in emulation, above all the HPET, which Go programs would read constantly.
+const KERNEL_OPTIONS: &str = "root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet \
+    mitigations=off tsc=reliable clocksource=tsc init_on_alloc=0 systemd.ssh_auto=no";
+
+/// The system of a virtual machine.
+#[derive(Clone, Copy, Debug)]
+pub enum DebianRelease {
+    /// Debian 12, whose kernel is the oldest supported one.
+    Bookworm,
+    /// Debian 13.
+    Trixie,
+}
+
+impl DebianRelease {
+    /// The name of its root, for `./x download`.
+    fn root_name(self) -> &'static str {
+        match self {
+            Self::Bookworm => "qemu-bookworm",
+            Self::Trixie => "qemu-trixie",
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Qemu {
     /// Its log is the machine's console.
@@ -43,11 +66,17 @@ pub(crate) struct Qemu {
 }
 
 impl Qemu {
-    pub(crate) fn start(disk: &Disk, host: &Host, from: &Namespace) -> Result<Self> {
-        let root = program::build_folder()?.join("hosts/qemu");
+    pub(crate) fn start(
+        disk: &Disk,
+        host: &Host,
+        release: DebianRelease,
+        from: &Namespace,
+    ) -> Result<Self> {
+        let name = release.root_name();
+        let root = program::build_folder()?.join("hosts").join(name);
         ensure!(
             root.join(MARKER).exists(),
-            "{} is missing: `./x test drills` makes it",
+            "{} is missing: run `./x download {name}`",
             root.display()
         );
         let inside = Some(&host.namespace);
@@ -57,10 +86,7 @@ impl Qemu {
         command.current_dir(disk.folder()).args(MACHINE.split(' '));
         command.arg("-kernel").arg(root.join("vmlinuz"));
         command.arg("-initrd").arg(root.join("initrd.img"));
-        command.args([
-            "-append",
-            "root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet",
-        ]);
+        command.args(["-append", KERNEL_OPTIONS]);
         Ok(Self {
             process: Process::start("qemu", command, inside, disk.folder())?,
             from: from.clone(),
