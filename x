@@ -88,7 +88,7 @@ Tests and checks:
 
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
-                  disks fail. Uses release builds; two drills boot Debian's kernels in QEMU. A full run takes about
+                  disks fail. Uses release builds; three drills boot Debian's kernels in QEMU. A full run takes over
                   two hours on an idle machine and writes docs/results/provisioner.md and target/results/report.md.
                   Needs root and x86.
 
