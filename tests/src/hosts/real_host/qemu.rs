@@ -1,10 +1,11 @@
 //! A host as a virtual machine, for what namespaces cannot have of their own: Debian's kernel with its modules, AppArmor and
 //! control groups of version 2. The processor is emulated, so that it runs wherever the tests do, and slowly.
 
+use std::net::IpAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use super::disk::Disk;
 use super::root::MARKER;
@@ -32,7 +33,7 @@ const PREPARE: &str = r#"
 /// The disk is thrown away afterwards, so no write waits for the real one (`cache=unsafe`).
 const MACHINE: &str = "-nodefaults -display none -serial stdio -accel tcg -smp 2 -m 4G -device virtio-rng-pci \
     -drive file=image,format=raw,if=virtio,cache=unsafe \
-    -netdev tap,id=card,ifname=card,script=no,downscript=no -device virtio-net-pci,netdev=card,romfile=";
+    -netdev tap,id=card,ifname=card,script=no,downscript=no";
 
 /// The options after `quiet` avoid what is slow in emulation, above all the HPET, which Go programs would read constantly.
 const KERNEL_OPTIONS: &str = "root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet \
@@ -84,6 +85,7 @@ impl Qemu {
         prepare.folder(disk.folder()).namespace(inside).succeed()?;
         let mut command = Command::new("qemu-system-x86_64");
         command.current_dir(disk.folder()).args(MACHINE.split(' '));
+        command.arg("-device").arg(network_card(host.v4)?);
         command.arg("-kernel").arg(root.join("vmlinuz"));
         command.arg("-initrd").arg(root.join("initrd.img"));
         command.args(["-append", KERNEL_OPTIONS]);
@@ -101,4 +103,16 @@ impl Qemu {
             .namespace(Some(&self.from))
             .patience(Duration::from_secs(600))
     }
+}
+
+/// QEMU gives every machine the same MAC address by default, and the machines share a segment.
+fn network_card(address: IpAddr) -> Result<String> {
+    let IpAddr::V4(address) = address else {
+        bail!("{address} is not an IPv4 address");
+    };
+    let octets = address.octets().map(|it| format!("{it:02x}"));
+    Ok(format!(
+        "virtio-net-pci,netdev=card,romfile=,mac=52:54:{}",
+        octets.join(":")
+    ))
 }
