@@ -1,7 +1,7 @@
-//! The tutorial, word for word, with the leading broker's edge host and the cluster on Debian 13's own kernel.
+//! The tutorial with an edge host and the cluster on Debian 13's own kernel.
 //!
-//! The tutorial's cluster has one host and so no tunnel. A second cluster of two virtual machines therefore repeats the
-//! tutorial's last section, through the kernel's WireGuard.
+//! The tutorial's cluster has one host and so no tunnel. The second test therefore gives it a worker, which the master
+//! reaches through the kernel's WireGuard.
 
 use std::time::Duration;
 
@@ -9,30 +9,37 @@ use harness::guide::Guide;
 use harness::tool::Tool;
 
 const TUTORIAL: &str = include_str!("../../../docs/getting-started/tutorial.md");
-const LAST_SECTION: &str = "## 5. Publish an application";
 
-const ORDER_TWO_HOSTS: &str = r"
-```sh
-gatehouse delete shop --yes
-sed -i 's/topology: single}/&, {name: pair, description: Two hosts, topology: clustered, masters: 1}/
-    s/address: 10.77.0.7}/&, {name: h2, address: 10.77.0.8}, {name: h3, address: 10.77.0.9}/' platform.yaml
-provisioner platform apply --yes
-gatehouse create store --plan pair --workers 1
-worker=$(kubectl get node worker-1 -o 'jsonpath={.status.addresses[0].address}' | sed 's/10.77.0.8/h2/; s/10.77.0.9/h3/')
-```
-";
+/// Each text of the tutorial that depends on the number of hosts, with its replacement.
+const EDITS_FOR_TWO_HOSTS: [(&str, &str); 6] = [
+    (
+        "{name: single, description: One host, topology: single}",
+        "{name: pair, description: Two hosts, topology: clustered, masters: 1}",
+    ),
+    (
+        "address: 10.77.0.7}",
+        "address: 10.77.0.7}, {name: host-2, address: 10.77.0.8}",
+    ),
+    ("gatehouse create shop", "gatehouse create shop --workers 1"),
+    ("master-1   Ready    worker", "worker-1   Ready    worker"),
+    (
+        "playground load host-1",
+        "playground load $(kubectl get node worker-1 -o 'jsonpath={.status.addresses[0].address}' |
+            sed 's/10.77.0.7/host-1/; s/10.77.0.8/host-2/')",
+    ),
+    ("default/pages  master-1", "default/pages  worker-1"),
+];
 
 /// wireguard-go's device would have the kind `tun`.
-const CHECK_KERNELS: &str = r#"
+const CHECK_WIREGUARD: &str = r#"
 ```sh
-for host in edge-1 host-1 h2 h3; do echo "$host $(ssh $host uname -r)" | grep 'deb13.*-cloud-amd64$'; done
-for host in h2 h3; do
+for host in host-1 host-2; do
     ssh $host ip -json -details -statistics link show gatehouse0 |
         jq -c '.[0] | {kind: .linkinfo.info_kind, received: .stats64.rx.bytes}' >tunnel.json
     cat tunnel.json
     jq -e '.kind == "wireguard" and .received > 100000' tunnel.json
 done
-provisioner fleet run store status
+provisioner fleet run shop status
 ```
 
 ```text
@@ -40,17 +47,35 @@ isolation        default deny is enforced, WireGuard is on...
 ```
 "#;
 
-#[test]
-fn the_tutorial_runs_on_debians_kernel_and_two_hosts_use_its_wireguard() {
-    let (_, last_section) = TUTORIAL.split_once(LAST_SECTION).unwrap();
-    let repeated = last_section
-        .replace("shop", "store")
-        .replace("host-1", "$worker")
-        .replace("master-1", "worker-1");
-    let page = [TUTORIAL, ORDER_TWO_HOSTS, &repeated, CHECK_KERNELS].concat();
+/// Follows the page with these hosts in QEMU, and checks that they run Debian's kernel.
+fn follow(page: &str, emulated_hosts: &str, spares: &[&str]) {
+    let check_kernels = format!(
+        "for host in {emulated_hosts}; do ssh $host uname -r | grep 'deb13.*-cloud-amd64$'; done"
+    );
+    let page = format!("{page}\n```sh\n{check_kernels}\n```\n");
     let stage = Tool::new(env!("CARGO_BIN_EXE_stage"))
-        .environment("STAGE_QEMU_HOSTS", "edge-1 host-1 h2 h3")
+        .environment("STAGE_QEMU_HOSTS", emulated_hosts)
         .patience(Duration::from_secs(2340));
-    let transcript = Guide::parse(&page).unwrap().follow(stage, &["h2", "h3"]);
+    let transcript = Guide::parse(&page).unwrap().follow(stage, spares);
     eprintln!("{}", transcript.unwrap());
+}
+
+#[test]
+fn the_tutorial_runs_word_for_word_on_debians_kernel() {
+    follow(TUTORIAL, "edge-1 host-1", &[]);
+}
+
+#[test]
+fn the_tutorial_with_a_worker_uses_the_kernels_wireguard() {
+    let mut page = TUTORIAL.to_owned();
+    for (text, replacement) in EDITS_FOR_TWO_HOSTS {
+        assert_eq!(page.matches(text).count(), 1, "{text}");
+        page = page.replace(text, replacement);
+    }
+    // The leading broker runs on edge-1. Two cores cannot emulate it beside two nodes.
+    follow(
+        &(page + CHECK_WIREGUARD),
+        "edge-3 host-1 host-2",
+        &["host-2"],
+    );
 }
