@@ -21,10 +21,10 @@ const EDITS_FOR_TWO_HOSTS: [(&str, &str); 5] = [
         "address: 10.77.0.7}, {name: h2, address: 10.77.0.8}",
     ),
     ("gatehouse create shop", "gatehouse create shop --workers 1"),
-    ("master-1   Ready    worker", "worker-1   Ready    worker"),
+    ("master-1   Ready    worker", "worker-2   Ready    worker"),
     (
         "playground load host-1",
-        "playground load $(kubectl get node worker-1 -o 'jsonpath={.status.addresses[0].address}' |
+        "playground load $(kubectl get node worker-2 -o 'jsonpath={.status.addresses[0].address}' |
             sed 's/10.77.0.7/host-1/; s/10.77.0.8/h2/')",
     ),
 ];
