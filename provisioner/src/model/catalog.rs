@@ -83,6 +83,21 @@ pub(crate) struct Link {
 }
 
 impl Entry {
+    /// An entry without data or a group, taken at the given time.
+    #[cfg(test)]
+    pub(crate) fn empty(source: Source, taken: &str) -> Self {
+        Self {
+            source,
+            taken: taken.to_owned(),
+            snapshot: String::new(),
+            bytes: 0,
+            digest: String::new(),
+            links: Vec::new(),
+            group: None,
+            generation: 0,
+        }
+    }
+
     /// The restic snapshots that it needs, with their digests.
     pub(crate) fn parts(&self) -> Vec<(&str, &str)> {
         match self.links.is_empty() {
@@ -237,16 +252,8 @@ mod tests {
 
     fn entry(claim: &str, uid: &str, minute: u8) -> Entry {
         let claim_ref = json!({"claimRef": {"namespace": "shop", "name": claim, "uid": uid}});
-        Entry {
-            source: Source::of(&Volume::new(uid, "w1", 1, 1 << 24, claim_ref)),
-            taken: format!("2027-01-04T20:{minute:02}:00Z"),
-            snapshot: String::new(),
-            bytes: 0,
-            digest: String::new(),
-            links: Vec::new(),
-            group: None,
-            generation: 0,
-        }
+        let source = Source::of(&Volume::new(uid, "w1", 1, 1 << 24, claim_ref));
+        Entry::empty(source, &format!("2027-01-04T20:{minute:02}:00Z"))
     }
 
     #[test]

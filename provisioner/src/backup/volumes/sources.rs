@@ -164,14 +164,9 @@ mod tests {
     #[test]
     fn a_stopped_pods_volumes_stay_together_and_are_lost_together() {
         let entry = |name: &str| Entry {
-            source: source(name),
-            taken: String::new(),
             snapshot: name.to_owned(),
-            bytes: 0,
-            digest: String::new(),
-            links: Vec::new(),
-            generation: 0,
             group: (name != "other").then(|| "data".to_owned()),
+            ..Entry::empty(source(name), "")
         };
         let all = ["data", "other", "log"];
         let mut catalog = Catalog {

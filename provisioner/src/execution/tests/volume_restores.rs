@@ -32,16 +32,7 @@ fn volume(claim: &Claim) -> Volume {
 }
 
 fn entry(claim: &Claim) -> Entry {
-    Entry {
-        source: Source::of(&volume(claim)),
-        taken: claim.backed_up.to_owned(),
-        snapshot: String::new(),
-        bytes: 0,
-        digest: String::new(),
-        links: Vec::new(),
-        group: None,
-        generation: 0,
-    }
+    Entry::empty(Source::of(&volume(claim)), claim.backed_up)
 }
 
 /// Announces the restore of a claim from a backup that has both.

@@ -340,15 +340,12 @@ mod tests {
 
     #[test]
     fn a_claim_is_replaced_only_together_with_those_of_the_same_instant() {
-        let entry = |name: &str| Entry {
-            source: Source::of(&Volume::new(name, "w1", 0, 1 << 30, serde_json::json!({}))),
-            taken: "2026-12-24T10:15:00Z".to_owned(),
-            snapshot: String::new(),
-            bytes: 0,
-            digest: String::new(),
-            links: Vec::new(),
-            group: (name != "other").then(|| "data".to_owned()),
-            generation: 0,
+        let entry = |name: &str| {
+            let volume = Volume::new(name, "w1", 0, 1 << 30, serde_json::json!({}));
+            Entry {
+                group: (name != "other").then(|| "data".to_owned()),
+                ..Entry::empty(Source::of(&volume), "2026-12-24T10:15:00Z")
+            }
         };
         let catalog = Catalog {
             volumes: ["data", "wal", "other"].map(entry).into(),

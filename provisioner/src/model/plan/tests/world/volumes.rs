@@ -147,14 +147,8 @@ impl World {
                 .insert(host.clone(), self.storage.inventory(host));
         }
         let entry = |volume: &Volume| Entry {
-            generation: 0,
-            source: Source::of(volume),
-            taken: "1970-01-01T00:00:00Z".to_owned(),
-            snapshot: String::new(),
             bytes: volume.capacity,
-            digest: String::new(),
-            links: Vec::new(),
-            group: None,
+            ..Entry::empty(Source::of(volume), "1970-01-01T00:00:00Z")
         };
         let catalog = Catalog {
             volumes: self.storage.volumes.values().map(entry).collect(),
