@@ -115,6 +115,13 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
 }
 
 impl Passing {
+    fn has_sent_application_data(&self) -> bool {
+        match self.start {
+            Start::Port => !self.hello.is_empty(),
+            Start::Tls | Start::Postgres { .. } => opening::has_early_data(&self.hello),
+        }
+    }
+
     /// Tells a client that has received nothing yet that it is not relayed. Returns the bytes sent.
     fn refuse(&self, answer: Answer) -> usize {
         match self.start {
@@ -252,8 +259,10 @@ impl Session<'_> {
                 Err(failure) => verdict(None, Some(failure), true, || Duration::ZERO),
             };
             pools.report(upstream, &lease.active, log.host, verdict, settings);
-            let mut may_retry =
-                |failure| attempts.again(pools, settings, &lease.endpoint, failure, true);
+            let is_repeatable = !client.has_sent_application_data();
+            let mut may_retry = |failure| {
+                is_repeatable && attempts.again(pools, settings, &lease.endpoint, failure, true)
+            };
             match opened {
                 Ok(Opened::Replied(reply)) => return Ok((lease, reply)),
                 Ok(Opened::Closed)

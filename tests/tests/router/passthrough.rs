@@ -224,6 +224,21 @@ fn clients_do_not_notice_endpoints_that_refuse_close_or_hang() {
 }
 
 #[test]
+fn a_hello_with_early_data_is_not_sent_again() {
+    let edge = edge(&[9001, 9002], "", "");
+    let read_and_close = |port| Backend::start(edge.port(port), |it| it.through(b"PAY").map(drop));
+    let _endpoints = [9001, 9002].map(|port| read_and_close(port).unwrap());
+    let router = edge.start().unwrap();
+    let mut client = Connection::plain(edge.https[0]).unwrap();
+    let early_data = b"\x17\x03\x03\x00\x03PAY";
+    client
+        .send([&client_hello(&edge)[..], early_data].concat())
+        .unwrap();
+    assert_eq!(client.take(7).unwrap(), INTERNAL_ERROR);
+    assert_eq!(router.metric("router_upstream_retries_total").unwrap(), 0);
+}
+
+#[test]
 fn a_connection_counts_against_the_limits() {
     for limit in ["requests", "connections"] {
         let edge = edge(&[9001], &format!("limits: {{{limit}: 1}}"), "");

@@ -115,7 +115,7 @@ fn a_reset_arrives_as_a_reset_after_the_data_before_it() {
 }
 
 #[test]
-fn an_endpoint_that_accepts_and_closes_loses_no_client_and_is_ejected() {
+fn an_endpoint_that_accepts_and_closes_is_ejected_and_loses_no_client_that_has_sent_nothing() {
     for server_speaks_first in [false, true] {
         let edge = edge();
         let _working = Backend::start(edge.port(9001), move |conversation| {
@@ -134,10 +134,13 @@ fn an_endpoint_that_accepts_and_closes_loses_no_client_and_is_ejected() {
             let mut client = connect(edge.port(PORT));
             if server_speaks_first {
                 client.read_exact(&mut [0]).unwrap();
+                ping(&mut client);
+            } else if client.write_all(b"?").is_err() || client.read_exact(&mut [0]).is_err() {
+                continue;
             }
-            ping(&mut client);
             sessions.push(client);
         }
+        assert!(sessions.len() >= 25, "{} were served", sessions.len());
         router
             .wait_for_log(&["endpoint ejected after failed requests"])
             .unwrap();
@@ -166,6 +169,32 @@ fn data_that_an_endpoint_has_read_without_a_reply_is_not_sent_again() {
             .unwrap(),
         0
     );
+}
+
+#[test]
+fn data_that_an_endpoint_has_read_before_a_reset_is_not_sent_again() {
+    let edge = edge();
+    let listener = TcpListener::bind(edge.port(9001)).unwrap();
+    let other = Backend::start(edge.port(9002), echo).unwrap();
+    write_routes(&edge, &[edge.port(9001), other.address()], "");
+    let (executed, commands) = std::sync::mpsc::channel();
+    thread::spawn(move || {
+        for mut server in listener.incoming().map(Result::unwrap) {
+            server.read_exact(&mut [0]).unwrap();
+            executed.send(()).unwrap();
+            abort(server);
+        }
+    });
+    let _router = edge.start().unwrap();
+    wait::until_true("a command reaches the endpoint that resets", || {
+        let mut client = connect(edge.port(PORT));
+        client.write_all(b"+").unwrap();
+        let is_answered = client.read_exact(&mut [0]).is_ok();
+        let was_executed = commands.try_recv().is_ok();
+        assert_ne!(is_answered, was_executed);
+        was_executed
+    })
+    .unwrap();
 }
 
 #[test]

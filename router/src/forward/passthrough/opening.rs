@@ -1,7 +1,7 @@
 //! The start of a relayed connection, while another endpoint can still take it over.
 //!
-//! Until an endpoint has sent something, the client cannot tell which one it has. The router keeps what the client has sent
-//! so far, and an endpoint counts as working only from its first byte.
+//! Until an endpoint has sent something, the client cannot tell which one it has, and an endpoint counts as working only from its
+//! first byte. But one that has been sent application data may have acted on it, so no other endpoint gets that data.
 
 use std::io;
 
@@ -25,6 +25,21 @@ pub(super) enum Opened {
     Silent,
 }
 
+/// Whether these TLS records have early data, which is an application's (RFC 8446, section 2.3).
+pub(super) fn has_early_data(mut records: &[u8]) -> bool {
+    const APPLICATION_DATA: u8 = 23;
+    loop {
+        match records {
+            [APPLICATION_DATA, ..] => return true,
+            [_, _, _, high, low, rest @ ..] => {
+                let length = usize::from(u16::from_be_bytes([*high, *low]));
+                records = rest.get(length..).unwrap_or_default();
+            }
+            _ => return false,
+        }
+    }
+}
+
 /// Sends `opening`, and returns the first bytes of the endpoint's reply.
 pub(super) async fn exchange(
     endpoint: &mut Stream,
@@ -44,8 +59,8 @@ pub(super) async fn exchange(
     }
 }
 
-/// Opens a TCP port's connection, on which either side may speak first, or only one at all. `received` has the client's data
-/// from earlier attempts, and gets what arrives during this one.
+/// Opens a TCP port's connection, on which either side may speak first, or only one at all. `received` gets the data that
+/// the client sends meanwhile.
 pub(super) async fn relay_until_reply(
     client: &mut ClientSocket,
     endpoint: &mut Stream,
@@ -53,7 +68,7 @@ pub(super) async fn relay_until_reply(
     received: &mut Vec<u8>,
     timer: &Timer,
 ) -> Result<Opened, Failure> {
-    send(endpoint, &[header, received].concat(), timer).await?;
+    send(endpoint, header, timer).await?;
     let mut reply = Vec::with_capacity(1 << 10);
     let mut has_client_closed = false;
     while received.len() < COPY_BYTES {
