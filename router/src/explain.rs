@@ -332,7 +332,7 @@ impl Explanation {
         let edits = Edits {
             ids: Ids::new(settings.tracing, trusted, fields, example).map(Into::into),
             policy: self.options.clone(),
-            alt_svc: None,
+            ..Edits::default()
         };
         edits.apply_to_head(Message::Request, &mut head, 0);
         self.fields = Some(changes(&bytes, &head, forwarding.trusted));

@@ -13,6 +13,7 @@ mod cancellations;
 mod cdn;
 mod client;
 mod coalesce;
+mod cookies;
 mod decide;
 mod edits;
 mod exchange;

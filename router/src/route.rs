@@ -5,9 +5,11 @@
 //! that are in force at the same time.
 
 mod shards;
+mod shared_domains;
 pub mod snapshot;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use shared_domains::SharedDomains;
 pub use table::{DuplicateOwner, Origin, RouteTable, RouteTarget};

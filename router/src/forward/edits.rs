@@ -4,9 +4,12 @@ use std::rc::Rc;
 
 use bytes::BytesMut;
 use config::route::{HeaderRules, RoutePolicy};
+use http::header::Entry;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::cookies::{self, SET_COOKIE};
 use super::ids::Ids;
+use crate::route::SharedDomains;
 use crate::wire::http1::rewrite::FieldSink;
 
 const HSTS: &str = "strict-transport-security";
@@ -18,6 +21,8 @@ pub(crate) struct Edits {
     pub(crate) ids: Option<Rc<Ids>>,
     pub(crate) policy: RoutePolicy,
     pub(crate) alt_svc: Option<AltSvc>,
+    /// Present if the response sets a cookie for one of them.
+    pub(crate) shared_domains: Option<SharedDomains>,
 }
 
 /// What replaces an endpoint's `Alt-Svc`.
@@ -51,7 +56,7 @@ impl Edits {
     /// Changes the HTTP/1 message that the router has written into `out` from `start` on.
     pub(crate) fn apply_to_head(&self, message: Message, out: &mut BytesMut, start: usize) {
         let mut changes = self.of(message);
-        if changes.removed().next().is_none() {
+        if changes.removed().next().is_none() && self.shared_domains.is_none() {
             return;
         }
         let Some(length) = memchr::memmem::find(&out[start..], b"\r\n\r\n") else {
@@ -63,7 +68,13 @@ impl Edits {
         // The first line has a space before any colon, so no name matches it.
         for line in head.split_inclusive(|it| *it == b'\n') {
             let name = line.split(|it| *it == b':').next().unwrap_or_default();
-            if !changes.removes(name) {
+            if let Some(domains) = &self.shared_domains
+                && name.eq_ignore_ascii_case(SET_COOKIE.as_bytes())
+                && !changes.removes(name)
+            {
+                let cookie = line[name.len() + 1..].trim_ascii();
+                out.field(name, &cookies::host_only(cookie, domains));
+            } else if !changes.removes(name) {
                 out.extend_from_slice(line);
             } else if name.eq_ignore_ascii_case(HSTS.as_bytes()) {
                 changes.keep_hsts_directives(&line[name.len() + 1..]);
@@ -80,6 +91,15 @@ impl Edits {
         let mut changes = self.of(message);
         for value in map.get_all(HSTS) {
             changes.keep_hsts_directives(value.as_bytes());
+        }
+        if let (Some(domains), Ok(Entry::Occupied(mut all))) =
+            (&self.shared_domains, map.try_entry(SET_COOKIE))
+        {
+            for cookie in all.iter_mut() {
+                let host_only = cookies::host_only(cookie.as_bytes(), domains);
+                *cookie = HeaderValue::from_bytes(host_only.trim_ascii())
+                    .expect("it has only bytes of a valid value");
+            }
         }
         let removed = map.keys().filter(|it| changes.removes(it.as_ref()));
         for name in removed.cloned().collect::<Vec<_>>() {

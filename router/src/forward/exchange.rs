@@ -16,14 +16,15 @@ use std::time::Duration;
 
 use self::pump::Pump;
 use self::request_body::RequestBody;
-use super::alt_svc;
 use super::attempts::{Attempts, Reached};
+use super::edits::Edits;
 use super::failure::Failure;
 use super::log::Transaction;
 use super::peer::{Downstream, Endpoint, Request};
 use super::respond::Answer;
 use super::transfer::{Awaited, Probe, Transfer};
 use super::verdict::verdict;
+use super::{alt_svc, cookies};
 use crate::limits::Limit;
 use crate::limits::buffers::RECEIVE_BYTES;
 use crate::upstream::{self, Admitted};
@@ -375,7 +376,27 @@ impl<'a, C: Downstream> Exchange<'a, C> {
                     return Ok(());
                 }
                 let advertising = alt_svc::edits(self.request, head, edits);
-                self.client.send_head(head, advertising.as_ref().or(edits))
+                let edits = advertising.as_ref().or(edits);
+                let domains = || {
+                    self.request
+                        .worker
+                        .snapshot()
+                        .routes
+                        .shared_domains()
+                        .clone()
+                };
+                if !cookies::has_shared_cookie(head, domains) {
+                    return self.client.send_head(head, edits);
+                }
+                // Interim responses are optional and are not edited, but some clients store their cookies.
+                if head.status() < 200 && head.status() != 101 {
+                    return Ok(());
+                }
+                let edits = Edits {
+                    shared_domains: Some(domains()),
+                    ..edits.cloned().unwrap_or_default()
+                };
+                self.client.send_head(head, Some(&edits))
             });
             let Poll::Ready(status) = polled? else {
                 self.download.flush(self.client, cx);

@@ -13,6 +13,7 @@ use config::document::Position;
 use config::route::{HostMatch, RoutePolicy};
 use foldhash::fast::RandomState;
 
+use super::SharedDomains;
 use super::shards::Shards;
 use crate::upstream::Upstream;
 use crate::wire::host::NormalizedHost;
@@ -27,6 +28,7 @@ pub struct RouteTable {
     /// Suffix rules, hashed by parent and label part.
     suffixes: Shards<Arc<RouteTarget>>,
     parents: Shards<Arc<Parent>>,
+    shared_domains: SharedDomains,
     hasher: RandomState,
 }
 
@@ -153,6 +155,11 @@ impl RouteTable {
         self.exact.iter().chain(self.suffixes.iter())
     }
 
+    /// The domains under which several tenants have rules.
+    pub fn shared_domains(&self) -> &SharedDomains {
+        &self.shared_domains
+    }
+
     /// Number of rules.
     pub fn len(&self) -> usize {
         self.exact.len() + self.suffixes.len()
@@ -174,6 +181,7 @@ impl RouteTable {
                 second: target,
             });
         }
+        self.shared_domains.insert(&target);
         match &target.host {
             HostMatch::Exact(_) | HostMatch::Port(_) => {
                 let hash = self.hash_name(text(&target.host));
@@ -199,9 +207,9 @@ impl RouteTable {
     /// Takes a rule out; `None` if there is none that is written like this.
     pub fn remove(&mut self, rule: &HostMatch) -> Option<Arc<RouteTarget>> {
         let text = text(rule);
-        match rule {
+        let removed = match rule {
             HostMatch::Exact(_) | HostMatch::Port(_) => {
-                self.exact.remove(self.hash_name(text), is(text))
+                self.exact.remove(self.hash_name(text), is(text))?
             }
             HostMatch::Suffix(_) => {
                 let (part, parent) = split_first_label(text);
@@ -213,9 +221,11 @@ impl RouteTable {
                 if !left {
                     self.parents.remove(parent_hash, named(parent));
                 }
-                Some(removed)
+                removed
             }
-        }
+        };
+        self.shared_domains.remove(&removed);
+        Some(removed)
     }
 
     /// Number of domains that have suffix rules directly beneath them.

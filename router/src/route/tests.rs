@@ -50,7 +50,7 @@ fn rule(pattern: &str) -> HostMatch {
     }
 }
 
-fn build(patterns: &[&str]) -> Result<RouteTable, super::DuplicateOwner> {
+pub(crate) fn build(patterns: &[&str]) -> Result<RouteTable, super::DuplicateOwner> {
     let upstream = upstream();
     let targets = patterns
         .iter()
@@ -355,5 +355,48 @@ proptest! {
         if let Ok(host) = NormalizedHost::parse(&text) {
             prop_assert_eq!(NormalizedHost::parse(host.as_str()), Ok(host));
         }
+    }
+}
+
+#[test]
+fn a_domain_is_shared_while_it_has_a_zone_or_the_files_of_two_tenants() {
+    let from_file = |host, tenant| target(host, 1, &upstream_of(tenant));
+    let announced = |host, tenant| RouteTarget {
+        origin: Origin::Registry,
+        ..from_file(host, tenant)
+    };
+    let wildcard = RouteTarget {
+        shared: true,
+        ..announced("*.k8s.example.org", "a")
+    };
+    let own = || from_file("www.example.org", "a");
+    for (targets, expected) in [
+        (
+            vec![announced("*-apps-7.k8s.example.org", "a")],
+            [true, true],
+        ),
+        (vec![wildcard], [true, true]),
+        (
+            vec![own(), from_file("*.k8s.example.org", "a")],
+            [false, false],
+        ),
+        (
+            vec![own(), from_file("*.k8s.example.org", "b")],
+            [false, true],
+        ),
+        (vec![own(), from_file("example.org", "b")], [false, true]),
+        (
+            vec![own(), announced("shop.example.org", "b")],
+            [false, false],
+        ),
+    ] {
+        let shared = |table: &RouteTable| {
+            ["k8s.example.org", "example.org"].map(|it| table.shared_domains().contains(it))
+        };
+        let last = targets.last().unwrap().host.clone();
+        let mut table = RouteTable::build(targets).unwrap();
+        assert_eq!(shared(&table), expected, "{last}");
+        table.remove(&last);
+        assert_eq!(shared(&table), [false, false], "{last}");
     }
 }

@@ -27,6 +27,10 @@ const PATHS: [Path; 6] = [
 ];
 const CDN: &str = "trusted_cdns: [{addresses: [127.0.0.0/8], header: Cdn-Client}]\n";
 const HSTS: &str = "strict-transport-security";
+const COOKIES: [&str; 2] = [
+    "a=1; Domain=acme.example.org",
+    "b=2; Domain=example.org; Secure",
+];
 
 /// Each endpoint reads the whole request and responds with its headers. `/hang` gets no response, `/watch` no body.
 struct Site {
@@ -62,7 +66,7 @@ impl Site {
                         "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
                     )?;
                 } else if !body.contains(" /hang ") {
-                    it.send(format!("HTTP/1.1 200 OK\r\nServer: own\r\n{HSTS}: own\r\nContent-Length: {length}\r\n\r\n{body}"))?;
+                    it.send(format!("HTTP/1.1 200 OK\r\nServer: own\r\n{HSTS}: own\r\nSet-Cookie: {}\r\nContent-Length: {length}\r\n\r\n{body}", COOKIES.join("\r\nSet-Cookie: ")))?;
                 }
             }
             Ok(())
@@ -78,6 +82,8 @@ impl Site {
             let response = http::Response::builder()
                 .header("server", "own")
                 .header(HSTS, "own")
+                .header("set-cookie", COOKIES[0])
+                .header("set-cookie", COOKIES[1])
                 .body(())?;
             let mut out = respond.send_response(response, false)?;
             if head.uri.path() == "/watch" {
@@ -142,6 +148,24 @@ fn headers_are_set_and_removed() {
         assert_eq!(headers[HSTS], "max-age=86400", "{path:?}");
         assert_eq!(headers["x-frame-options"], "DENY");
         assert!(!headers.contains_key("server") && headers.contains_key("x-request-id"));
+    }
+}
+
+#[test]
+fn a_cookie_cannot_be_set_for_a_domain_that_tenants_share() {
+    let site = Site::start("", "");
+    let cookies = |path| {
+        let response = site.post(path, "/", &[], &[]).unwrap();
+        let values = response.headers().get_all("set-cookie").into_iter();
+        Vec::from_iter(values.map(|it| it.to_str().unwrap().to_owned()))
+    };
+    assert_eq!(cookies(PATHS[0]), COOKIES);
+    let neighbour = "tenant: globex\nupstreams: {web: {endpoints: ['127.0.0.1:9']}}\n\
+                     routes: [{host: globex.example.org, upstream: web}]\n";
+    site.edge.routes("globex", neighbour).unwrap();
+    wait::until_true("the neighbour's route", || cookies(PATHS[0]) != COOKIES).unwrap();
+    for path in PATHS {
+        assert_eq!(cookies(path), [COOKIES[0], "b=2; Secure"], "{path:?}");
     }
 }
 
