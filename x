@@ -435,7 +435,7 @@ lint() {
     check_format
     stage 'module layering' floors
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh tests/host/openstack/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
-        docs/examples/*.sh provisioner/src/model/render/*.sh tests/tests/long/*.sh tests/tests/long/platform/*.sh
+        docs/examples/*.sh provisioner/src/model/render/*.sh tests/tests/long/*.sh tests/tests/long/platform/*.sh tests/tests/long/first_disk/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage 'tsc of the fleet page' tsc --checkJs --project crates/broker/src/admin/assets/jsconfig.json
     stage 'tsc of the console' tsc --checkJs --project crates/broker/src/api/console/jsconfig.json

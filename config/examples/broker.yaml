@@ -9,9 +9,9 @@ plans: plans.yaml
 accounts:
   - name: cloud-foundry   # a platform: each of its organizations is a tenant
     password_file: secrets/cloud-foundry
+    marketplace: true
   - name: acme            # a tenant that uses gatehouse and the console
     password_file: secrets/acme
-    tenant: acme
     # admins: [acme-platform]       # groups at the provider below
     # viewers: [acme-developers]
 

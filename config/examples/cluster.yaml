@@ -95,7 +95,7 @@ resize:
   command: [./resize-vm.sh]
   timeout: 30m
 
-# Scheduled backups, run by the masters. Default: none.
+# Scheduled backups, run by the masters, or `none`. Default: daily, to a key that the first `apply` generates.
 backup:
   recipients: backup.pub  # public keys from `provisioner backup key`
   every: 24h

@@ -3,6 +3,10 @@ zone: k8s.example.org     # clusters are at api-ID.ZONE, the broker at broker.ZO
 edge:                     # one host, or three for high availability
   - {name: edge-1, address: 10.0.0.11}
 
+# With one host, `apply` needs one of these lines: without off-site backups, its disk has the only copy of the clusters' backups.
+#backups: {s3: {url: "https://s3.example.org/gatehouse", credentials: s3.credentials}, password_file: backup.password}
+#backups: none
+
 dns:                      # the edge hosts serve the zone; open UDP and TCP port 53 in your own firewall
   serve: true
   # public_addresses: {edge-1: [203.0.113.11]}  # if clients reach a host at another address

@@ -100,8 +100,10 @@ pub struct ClusterSpec {
     pub resize: Resize,
     /// How hosts are patched.
     pub maintenance: Maintenance,
-    /// How the masters back up what they have. They do not when absent.
+    /// How the masters back up what they have. The provisioner fills in the default of a cluster that no broker manages.
     pub backup: Option<Backup>,
+    /// Whether the file says `backup: none`.
+    pub declines_backup: bool,
     /// Persistent volumes on the workers' own disks. There are none when absent.
     pub volumes: Option<Volumes>,
     /// Where backups keep the data of volumes.

@@ -19,6 +19,8 @@ declare_mapping! {
         pub clouds: PathBuf = required(FilePath),
         /// The entry of that file. Default: its only one.
         pub cloud: Option<String> = optional(name()),
+        /// The region to use. Default: the only one of that entry.
+        pub region: Option<String> = optional(name()),
         /// PEM file of the CAs for the API's certificates, in place of `cacert` in that file. Default: the system's.
         pub ca: Option<PathBuf> = optional(FilePath),
         /// A name that tells this broker's servers from all others in the project, such as its DNS zone. Never change it.

@@ -25,7 +25,9 @@ use crate::openstack::OpenStackFile;
 use crate::plans::Plan;
 use crate::pool::PoolFile;
 use crate::ports;
-use crate::reader::kinds::{Boolean, PathKind, list, mapping, placed, refuse_twice, values};
+use crate::reader::kinds::{
+    Boolean, Declinable, PathKind, list, mapping, placed, refuse_twice, values,
+};
 use crate::reader::{self, Fields, Mapping, declare_mapping};
 use crate::router::{AcmeConfig, RouterConfig};
 
@@ -41,6 +43,8 @@ pub struct PlatformSpec {
     pub bundle: PathBuf,
     /// Where scheduled backups go.
     pub backups: Option<Section<OffsiteBackups>>,
+    /// Whether the file says `backups: none`.
+    pub declines_backups: bool,
     /// Whether and how the edge hosts serve the zone.
     pub dns: Option<PlatformDns>,
     /// `acme` of `router.yaml`.
@@ -73,14 +77,22 @@ declare_mapping! {
     pub struct Account {
         /// The user name for basic authentication.
         pub name: String = required(label()),
-        /// The tenant of all orders from this account. Set it for an account that a tenant uses directly.
+        /// The tenant of all orders from this account. Default: its name.
         pub tenant: Option<String> = optional(label()),
+        /// Whether the account orders for many tenants, as Cloud Foundry does: each order's `organization_guid` is then its tenant.
+        /// Default: false, unless the account has no `tenant`, and is named `cloud-foundry` or already has clusters of other tenants.
+        pub marketplace: Option<bool> = optional(Boolean),
         /// Reject its password. Its clusters, bindings and groups keep working.
         pub locked: bool = defaulted(Boolean, json!(false)),
         /// Groups at the `broker.oidc` provider whose members can do everything with this account's clusters.
         pub admins: Vec<String> = defaulted(groups(), json!([])),
         /// Groups whose members can see its clusters, and use kubectl with the role `view`.
         pub viewers: Vec<String> = defaulted(groups(), json!([])),
+    }
+    check(f) {
+        if marketplace == Some(Some(true)) && tenant.as_ref().is_some_and(Option::is_some) {
+            f.refuse("marketplace", InvalidValue::new("contradicts `tenant`").help("remove one of the two"));
+        }
     }
 }
 
@@ -101,6 +113,12 @@ impl PlatformSpec {
         self.openstack.is_some()
             || pool.any(|host| host.zone.is_some())
             || plans.any(|plan| plan.masters > 3 || plan.max_workers > 5)
+    }
+
+    /// Whether one disk would have the only copy of the clusters' backups, although the file does not say `backups: none`.
+    #[must_use]
+    pub fn needs_backup_choice(&self) -> bool {
+        self.edge.masters.len() == 1 && self.backups.is_none() && !self.declines_backups
     }
 
     /// The operator's files that the edge hosts need.
@@ -204,8 +222,8 @@ impl Mapping for PlatformSpec {
         );
         let backups = f.optional(
             "backups",
-            "Scheduled backups of the platform and its clusters, to other storage.",
-            SectionKind::<OffsiteBackups>::new("backups", json!(null)),
+            "Scheduled backups of the platform and its clusters, to other storage. A new platform with a single broker needs this section, or `none`.",
+            Declinable(SectionKind::<OffsiteBackups>::new("backups", json!(null))),
         );
         let firewall = f.defaulted(
             "firewall",
@@ -237,7 +255,7 @@ impl Mapping for PlatformSpec {
             let pool = pool.iter().flatten().map(|it| &it.value).next();
             check_hosts(f, edge, internal.unwrap_or_default(), pool);
         }
-        if let Some(Some(backups)) = &backups
+        if let Some(Some(Some(backups))) = &backups
             && backups.fields["directory"]
                 .as_str()
                 .is_some_and(|it| !it.starts_with('/'))
@@ -347,7 +365,8 @@ impl Mapping for PlatformSpec {
             edge,
             routers,
             bundle: bundle?.unwrap_or_else(|| catalog.value.latest().bundle.clone()),
-            backups: backups?,
+            declines_backups: matches!(backups, Some(Some(None))),
+            backups: backups?.flatten(),
             dns: served?,
             acme: acme?,
             router: router?,

@@ -44,6 +44,8 @@ pub const VOLUME_EXPORT: u16 = 10270;
 pub const OIDC_RELAY: u16 = 10271;
 /// Where routers reach a worker's LoadBalancer Services, by mutual TLS.
 pub const TCP_RELAY: u16 = 10272;
+/// Where masters store the second copy of their scheduled backups, by mutual TLS.
+pub const BACKUP_COPY: u16 = 10273;
 
 /// The port of an SSH server, unless `ssh.port` or the host reports another.
 pub const SSH: u16 = 22;

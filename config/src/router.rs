@@ -6,6 +6,7 @@ mod dns;
 mod error_page;
 mod fields;
 mod registry;
+mod static_record;
 mod tcp;
 mod tracing;
 
@@ -22,6 +23,7 @@ pub use dns::{ServedZone, ZoneRouter, is_in_zone};
 pub use error_page::ErrorPage;
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
 pub(crate) use registry::{StoreKind, StoreUser};
+pub use static_record::{CaaProperty, RecordKind, StaticRecord};
 pub use tcp::TcpPorts;
 pub use tracing::Tracing;
 

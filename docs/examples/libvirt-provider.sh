@@ -153,6 +153,11 @@ acquire() {
         '{$id, $address, $host_key, cloud_init: true}'
 }
 
+clusters() {
+    lock
+    records '{clusters: map(.cluster) | unique}'
+}
+
 list() {
     cluster=$(name cluster)
     lock
@@ -191,8 +196,8 @@ release() {
 }
 
 case ${1-} in
-    acquire | list | resize | release) ;;
-    *) fail "usage: $0 acquire|list|resize|release <REQUEST" 2 ;;
+    acquire | clusters | list | resize | release) ;;
+    *) fail "usage: $0 acquire|clusters|list|resize|release <REQUEST" 2 ;;
 esac
 request=$(head -c 65536)
 # QEMU's user must reach the disks.

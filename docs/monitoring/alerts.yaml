@@ -225,6 +225,16 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations: {summary: "The broker on {{ $labels.broker }} lacks backups, and cannot take over. Its log has the cause."}
+      - alert: BrokerBackupDiskLow
+        expr: gatehouse_broker_backup_disk_available_bytes <= 0.1 * gatehouse_broker_backup_disk_size_bytes
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "The backups' disk of {{ $labels.instance }} has less than 10% left for new backups. Free space, or enlarge it."}
+      - alert: BrokerBackupDiskFull
+        expr: gatehouse_broker_backup_disk_available_bytes == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "The backups' disk of {{ $labels.instance }} is full, has no inodes or is read-only, so that broker cannot back up volumes."}
       - alert: BrokerPoolExhausted
         expr: max(gatehouse_broker_pool_hosts{state="free"}) == 0
         for: 30m

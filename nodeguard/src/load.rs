@@ -269,6 +269,7 @@ nodes:
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test created it")]
     fn without_a_folder_there_are_no_peers() {
         let (folder, file) = folder();
         fs::remove_dir_all(folder.path().join("peers.d")).unwrap();

@@ -9,13 +9,14 @@ from check import check
 from cloud import Cloud, Json
 from failures import Failure, InvalidCall, log
 from protocol import Request
-from release import list_hosts, release
+from release import list_clusters, list_hosts, release
 from resize import resize
 from settings import Settings
 from start import start_hosts
 
 VERBS: dict[str, Callable[[Cloud, Settings, Request], Json]] = {
     "acquire": acquire,
+    "clusters": list_clusters,
     "list": list_hosts,
     "start": start_hosts,
     "resize": resize,
@@ -25,7 +26,7 @@ VERBS: dict[str, Callable[[Cloud, Settings, Request], Json]] = {
 
 def respond(arguments: list[str]) -> Json:
     if len(arguments) != 2 or arguments[1] not in [*VERBS, "check"]:
-        raise InvalidCall("the arguments are invalid: give the settings file, and acquire, list, start, resize, release or check")
+        raise InvalidCall("the arguments are invalid: give the settings file, and acquire, clusters, list, start, resize, release or check")
     settings, verb = Settings.read(arguments[0]), arguments[1]
     if verb == "check":
         return check(settings)

@@ -8,7 +8,7 @@ from creation import Blueprint, create_server, is_over_quota
 from failures import Failure, NoCapacity, Undecided, log
 from flavors import Flavors
 from holdings import Holdings, polls, wait_while_listed
-from lookups import available_zones, usable_zones
+from lookups import ambiguous_region, available_zones, has_servers, usable_zones
 from protocol import Request
 from servers import Server, elect
 from settings import Settings
@@ -23,6 +23,9 @@ SPARE_CREATIONS = 4
 
 
 def acquire(cloud: Cloud, settings: Settings, request: Request) -> Json:
+    # Existing servers show which region is meant.
+    if (message := ambiguous_region(cloud)) and not has_servers(cloud, settings):
+        raise Failure(message)
     return Acquisition(cloud, settings, request).run()
 
 

@@ -6,11 +6,10 @@ from typing import Callable
 from cloud import NEUTRON, NOVA, Cloud, Json
 from failures import Failure, Rejected
 from flavors import MIN_DISK_GB, Flavors
-from lookups import available_zones, find_image, find_network, usable_zones
+from lookups import ambiguous_region, available_zones, find_image, find_network, has_servers, usable_zones
 from protocol import SIZES
 from security_groups import admits_everything, find_named_groups, find_own_groups
 from settings import Settings
-from tags import tag
 
 # QUIC and IPv6 count on packets of 1280 bytes. Pods have what VXLAN, and WireGuard if it is on, leave of the network's MTU.
 MIN_MTU = 1280 + 50
@@ -42,12 +41,12 @@ class Inspection:
     image: Json = field(default_factory=lambda: {"min_disk": 0, "min_ram": 0})
 
     def run(self) -> None:
-        parts: list[Callable[[], None]] = [self.credentials, self.read_image, self.flavors, self.network, self.zones, self.security_groups, self.quotas]
+        parts: list[Callable[[], None]] = [self.credentials, self.region, self.read_image, self.flavors, self.network, self.zones, self.security_groups, self.quotas]
         for part in parts:
             try:
                 part()
             except Rejected as error:
-                self.problems.append(f"{error}: give the credentials the role `member` in the project")
+                self.problems.append(f"{error}: give the credentials the role `member` in the project" if error.status == 403 else str(error))
             except Failure as failure:
                 if str(failure) not in self.problems:
                     self.problems.append(str(failure))
@@ -62,6 +61,10 @@ class Inspection:
             self.warnings.append(f"{path} turns off the verification of certificates: remove that, and name the cloud's CA in `openstack.ca`")
         if set(self.cloud.roles()) == {"reader"}:
             self.problems.append("the credentials have only the role `reader`: give them the role `member` in the project")
+
+    def region(self) -> None:
+        if message := ambiguous_region(self.cloud):
+            (self.warnings if has_servers(self.cloud, self.settings) else self.problems).append(message)
 
     def read_image(self) -> None:
         self.image = find_image(self.cloud, self.settings)
@@ -131,8 +134,7 @@ class Inspection:
         ]
         if exhausted:
             # A platform that has filled its quota is set up correctly.
-            is_in_use = self.cloud.get(NOVA, "/servers", tags=tag("owner", self.settings.owner), limit="1")["servers"]
-            (self.warnings if is_in_use else self.problems).extend(exhausted)
+            (self.warnings if has_servers(self.cloud, self.settings) else self.problems).extend(exhausted)
 
 
 def admits_ssh(rule: Json) -> bool:

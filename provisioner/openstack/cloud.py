@@ -10,7 +10,7 @@ from email.utils import parsedate_to_datetime
 from typing import Any, Mapping
 from urllib.parse import parse_qs, urlsplit
 
-from credentials import load_region
+from credentials import listed_regions, load_region
 from failures import Failure, Rejected, Undecided
 from settings import Settings
 
@@ -71,6 +71,17 @@ class Cloud:
         """Where its servers are. Other credentials do not see them."""
         region = self._region.get_region_name(NOVA.catalog_type) or self._nova_region()
         return f"the project {self.project} in the region {region}"
+
+    def other_regions(self) -> list[str]:
+        """The regions that it could as well have taken, because no setting chooses one."""
+        if self._settings.region:
+            return []
+        regions = listed_regions(self._settings)
+        own = self._region.get_region_name(NOVA.catalog_type)
+        if not own:
+            own, catalog = self._nova_region(), self._session.auth.get_access(self._session).service_catalog
+            regions = [str(it.region_name) for it in catalog.get_endpoint_data_list(service_type=NOVA.catalog_type)]
+        return sorted(set(regions) - {own})
 
     def _nova_region(self) -> str:
         """The region of the catalog's endpoint that the SDK takes if the clouds file names none."""

@@ -16,23 +16,54 @@ def load_region(settings: Settings) -> Any:
     # Its warnings would repeat our errors.
     logging.disable(logging.WARNING)
     path = settings.clouds
+    name = choose_cloud(settings, sorted(read_clouds(path)))
+    config = OpenStackConfig(config_files=[path], secure_files=[], vendor_files=[], load_envvars=False)
+    overrides = {key: value for key, value in {"cacert": settings.ca, "region_name": settings.region}.items() if value}
+    regions = listed_regions(settings)
+    if settings.region and regions and settings.region not in regions:
+        raise Failure(f"the cloud {name} in {path} has no region {settings.region}: set `openstack.region` to one of {', '.join(regions)}")
     try:
-        # The SDK skips a file that it cannot open.
-        with open(path, "rb"):
-            config = OpenStackConfig(config_files=[path], secure_files=[], vendor_files=[], load_envvars=False)
-    except OSError as error:
-        raise Failure(f"the clouds file {path} cannot be read ({error.strerror}): correct `openstack.clouds`") from None
-    except Exception:
-        # A parser's message quotes the file, with its password.
-        raise Failure(f"the clouds file {path} is not a valid clouds.yaml: download it again from the cloud's dashboard") from None
-    name = choose_cloud(settings, sorted(config.get_cloud_names()))
-    try:
-        return config.get_one(name, **({"cacert": settings.ca} if settings.ca else {}))
+        region = config.get_one(name, **overrides)
     except Exception as error:
         # Only this message is known to hold nothing but the names of fields.
         reason = str(error) if type(error).__name__ == "MissingRequiredOptions" else type(error).__name__
         advice = "check that its `auth` has every field, including the password or `application_credential_secret`"
         raise Failure(f"the cloud {name} in {path} is unusable ({reason}): {advice}") from None
+    if region.config["auth_type"].endswith("password") and not region.config["auth"].get("password"):
+        raise Failure(f"the cloud {name} in {path} has no `auth.password`, and secure.yaml is not read: add it, or use an application credential")
+    return region
+
+
+def listed_regions(settings: Settings) -> list[str]:
+    """The entry's `regions`. A dashboard writes all of them, whichever its user has selected."""
+    clouds = read_clouds(settings.clouds)
+    regions = clouds[choose_cloud(settings, sorted(clouds))].get("regions") or []
+    return [str(it.get("name") if isinstance(it, dict) else it) for it in regions]
+
+
+def read_clouds(path: str) -> dict[str, Any]:
+    """The file's entries. The SDK would skip a file that it cannot open, and its parser's messages quote the password."""
+    import yaml
+
+    try:
+        with open(path, encoding="utf-8") as file:
+            text = file.read()
+    except OSError as error:
+        raise Failure(f"the clouds file {path} cannot be read ({error.strerror}): correct `openstack.clouds`") from None
+    except UnicodeDecodeError:
+        raise Failure(f"the clouds file {path} is not in UTF-8: save it in that encoding") from None
+    if "export OS_" in text:
+        raise Failure(f"the clouds file {path} is an openrc script: download the clouds.yaml from the cloud's dashboard instead")
+    try:
+        document = yaml.safe_load(text)
+    except yaml.YAMLError as error:
+        mark = getattr(error, "problem_mark", None)
+        place = f" in line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        raise Failure(f"the clouds file {path} is not a valid clouds.yaml{place}: check the quotes there, and indent with spaces") from None
+    clouds = document.get("clouds") if isinstance(document, dict) else None
+    if not isinstance(clouds, dict) or not clouds or not all(isinstance(it, dict) for it in clouds.values()):
+        raise Failure(f"the clouds file {path} has no entry under `clouds:`: download it again from the cloud's dashboard")
+    return clouds
 
 
 def choose_cloud(settings: Settings, names: list[str]) -> str:

@@ -5,6 +5,17 @@ import re
 from cloud import GLANCE, NEUTRON, NOVA, Cloud, Json
 from failures import Failure
 from settings import Settings
+from tags import tag
+
+
+def has_servers(cloud: Cloud, settings: Settings) -> bool:
+    return bool(cloud.get(NOVA, "/servers", tags=tag("owner", settings.owner), limit="1")["servers"])
+
+
+def ambiguous_region(cloud: Cloud) -> str | None:
+    """The message for credentials that are valid in several regions, of which no setting chooses one."""
+    others = cloud.other_regions()
+    return f"the credentials are for {cloud.location()}, but also for {', '.join(others)}: set `openstack.region`" if others else None
 
 
 def find_image(cloud: Cloud, settings: Settings) -> Json:

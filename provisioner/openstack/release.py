@@ -1,17 +1,24 @@
-"""`list` and `release`, with which the broker finds and removes everything that `acquire` has created."""
+"""`clusters`, `list` and `release`, with which the broker finds and removes everything that `acquire` has created."""
 
-from cloud import Cloud, Json
+from cloud import NOVA, Cloud, Json
 from failures import Failure
-from holdings import Holdings, polls, wait_while_listed
+from holdings import Holdings, exists, is_tagged, polls, wait_while_listed
 from lookups import available_zones, usable_zones
 from protocol import Request
 from servers import elect
 from settings import Settings
-from tags import Scope
+from tags import Scope, tag, tagged_values
 
 TIMEOUT_SECONDS = 600
 # A hypervisor that fails to delete a server puts it into ERROR, again and again.
 MAX_DELETIONS = 3
+
+
+def list_clusters(cloud: Cloud, settings: Settings, _request: Request) -> Json:
+    owner = tag("owner", settings.owner)
+    listed = cloud.get_all(NOVA, "/servers/detail", "servers", tags=owner)
+    own = [it for it in listed if exists(it) and is_tagged(it, [owner])]
+    return {"clusters": sorted({name for server in own for name in tagged_values("cluster", server["tags"])})}
 
 
 def list_hosts(cloud: Cloud, settings: Settings, request: Request) -> Json:
@@ -21,6 +28,8 @@ def list_hosts(cloud: Cloud, settings: Settings, request: Request) -> Json:
         "hosts": [{"key": key, "id": ids[key]} for key in sorted(ids)],
         "zones": usable_zones(settings.zones, available_zones(cloud)),
         "stopped": sorted(it.key for it in holdings.servers if it.is_stopped()),
+        # A deleted server leaves its port detached, and a soft-deleted one does not. Another project's credentials list neither.
+        "lost": sorted({it.key for it in holdings.ports if not it.device_id} - {it.key for it in holdings.servers}),
     }
 
 

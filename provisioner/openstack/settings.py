@@ -11,6 +11,8 @@ class Settings:
     clouds: str
     # None selects the file's only cloud.
     cloud: str | None
+    # None selects the region of the clouds file.
+    region: str | None
     # The CA of the API's certificates, in place of `cacert` in the clouds file.
     ca: str | None
     owner: str
@@ -29,6 +31,7 @@ class Settings:
             return Settings(
                 clouds=fields["clouds"],
                 cloud=fields.get("cloud"),
+                region=fields.get("region"),
                 ca=fields.get("ca"),
                 owner=fields["owner"],
                 image=fields["image"],

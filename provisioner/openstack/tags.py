@@ -31,3 +31,9 @@ def tag(kind: str, value: str) -> str:
     if len(literal) <= MAX_TAG_CHARACTERS and re.fullmatch("[a-z0-9.-]+", value):
         return literal
     return f"gatehouse-{kind}~{hashlib.sha256(value.encode()).hexdigest()}"[:MAX_TAG_CHARACTERS]
+
+
+def tagged_values(kind: str, tags: list[str]) -> list[str]:
+    """The values that `tag` has stored literally, as it does with the IDs that a broker generates."""
+    prefix = f"gatehouse-{kind}="
+    return [it.removeprefix(prefix) for it in tags if it.startswith(prefix)]

@@ -9,8 +9,10 @@
 //! Nothing of it lies unencrypted on the operator's machine, but for the moments of a [`trial`].
 
 pub(crate) mod archive;
+pub(crate) mod copy;
 pub(crate) mod destination;
 pub(crate) mod kept;
+pub(crate) mod key_files;
 pub(crate) mod platform;
 pub(crate) mod restic;
 pub(crate) mod secrets;

@@ -39,6 +39,7 @@ use daemon::output;
 use self::scope::Scope;
 use crate::model::input::read_as;
 use crate::operations::{Environment, Error, Wanted};
+use crate::planning::survey::Manager;
 use crate::service;
 
 /// Everything went well; for `plan`: nothing has to be done.
@@ -231,7 +232,7 @@ impl ClusterArgs {
                 daemon::output::warn(
                     &daemon::files::Lint::of::<ClusterSpec>(&self.spec.file).values,
                 );
-                Wanted::read(&self.spec.file, self.bundle.as_deref())
+                Wanted::read_for(Manager::Operator, &self.spec.file, self.bundle.as_deref())
             }
         }
     }

@@ -8,6 +8,7 @@ linking::capabilities!(
     Oidc,
     Platform,
     VolumeSnapshots,
+    VolumeQuota,
     EgressProxy,
     Generation,
     Unbind,
@@ -16,7 +17,9 @@ linking::capabilities!(
     SecretsSerial,
     LoginOptions,
     BrokerTokens,
-    HostZones
+    HostZones,
+    ProviderAdoption,
+    BackupCopies
 );
 
 fn main() -> ExitCode {

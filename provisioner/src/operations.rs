@@ -19,6 +19,7 @@ mod maintain;
 mod move_volume;
 mod plan;
 pub mod platform;
+mod point_file;
 mod restore;
 pub(crate) mod status;
 mod verify;
@@ -36,8 +37,10 @@ pub use self::locks::{break_locks, locks};
 pub use self::maintain::{MaintainOptions, maintain};
 pub use self::move_volume::{VolumeTarget, move_volume};
 pub use self::plan::{Departures, Preview, plan};
+pub(crate) use self::point_file::PointFile;
 pub use self::restore::{ClaimRestore, RestoreOptions, RestoredVolumes, restore, restore_claims};
 pub(crate) use self::restore::{
+    RestorePolicy, abandons_quorum,
     claims::{ClaimRestoreOptions, restore_claims_with},
     rescue::rescue_claims,
     restore_with,

@@ -3,9 +3,12 @@
 mod applications;
 mod causes;
 mod first_boot;
+mod locks;
+pub(crate) mod orders;
 mod report;
 mod session;
 mod ssh_config;
+mod superseded;
 mod volumes;
 mod workspace;
 
@@ -16,7 +19,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use broker::driver::{
     BackupReport, BackupRules, Context, Credentials, Driver, ReleaseFeatures, Report, RestorePoint,
-    Target, VolumeChange,
+    SupersededBackup, Target, VolumeChange,
 };
 use broker::hosts::first_boot::FirstBoot;
 use broker::hosts::pool::Pool;
@@ -47,8 +50,9 @@ use crate::operations::backup;
 use crate::operations::credentials::{self, Revoked, Role};
 use crate::operations::{
     self, ApplyOptions, Departures, DestroyOptions, Error, Executable, MaintainOptions,
-    RestoreOptions, RestoredVolumes, StatusOptions, Wanted,
+    RestoreOptions, RestorePolicy, RestoredVolumes, StatusOptions, Wanted,
 };
+use crate::planning::survey::Manager;
 
 /// Works on real hosts.
 pub(crate) struct Provisioner {
@@ -244,6 +248,8 @@ impl Driver for Provisioner {
                 Report {
                     applications: master.and_then(|it| applications::read(site, it).ok()),
                     usage: applications::usage(view),
+                    superseded: superseded::by_worker(view),
+                    waiting_pods: superseded::waiting_pods(view),
                     api_ca: with_own_ca.and_then(|it| site.kube().on(it).cluster_ca().ok()),
                     ..Report::default()
                 }
@@ -294,34 +300,67 @@ impl Driver for Provisioner {
             .run(|it| operations::rescue_claims(&wanted, backup, node, claims, it))
     }
 
+    fn back_up_superseded(
+        &self,
+        target: &Target,
+        request: &SupersededBackup<'_>,
+        context: &dyn Context,
+    ) -> Result<Vec<String>, Failure> {
+        self.save_superseded(target, request, context)
+    }
+
     fn restore_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure> {
         self.list_points(cluster)
+    }
+
+    fn is_repository_config(
+        &self,
+        target: &Target,
+        release: &Release,
+        repository: &Path,
+        file: &Path,
+    ) -> bool {
+        let bundle = operations::Bundle::open(&release.bundle).ok();
+        let found = self.backed_up_volumes(target).zip(bundle);
+        found.is_some_and(|(volumes, bundle)| {
+            crate::backup::restic::authenticate_config(repository, file, volumes.password, &bundle)
+                .is_ok()
+        })
     }
 
     fn restore(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
         let wanted = wanted(target)?;
         let revoked = Revoked {
             prefix: Binding::CREDENTIAL_PREFIX,
-            except: Vec::new(),
+            except: target.valid_bindings.clone().unwrap_or_default(),
+        };
+        let policy = RestorePolicy {
+            replaces_masters: target.valid_bindings.is_some(),
+            ..RestorePolicy::default()
         };
         let options = RestoreOptions {
             backup: file,
             identity: &self.config.backups.key,
             departures: Departures {
                 abandon_all: true,
-                ..Departures::default()
+                ..departures(target)
             },
-            // It was verified when it was taken, and the hosts have nothing to lose.
+            // It was verified when it was taken, and no data on the hosts is deleted.
             skip_verify: true,
             revoked: Some(&revoked),
             volumes: RestoredVolumes::Missing,
             volume_directory: None,
             // The cluster may have been deleted without a final backup.
-            uses_newest_points: target.backup.as_deref() == Some(file),
+            uses_newest_points: policy.replaces_masters || target.backup.as_deref() == Some(file),
         };
         Session::open(self, target, context)?
             .without_removal_gate()
-            .run(|it| operations::restore(&wanted, &options, it))
+            .run(|it| match self.file_with_password(target, &options)? {
+                Some(file) => {
+                    operations::restore_with(&wanted, &file.options(&options), policy, it)
+                }
+                None => operations::restore_with(&wanted, &options, policy, it),
+            })
     }
 
     fn purge(&self, target: &Target) -> Result<(), Failure> {
@@ -355,7 +394,9 @@ impl Driver for Provisioner {
     }
 
     fn destroy(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
-        let spec = parse(&target.file, target)?;
+        let mut spec = parse(&target.file, target)?;
+        spec.masters.retain(|it| !target.spared.contains(&it.name));
+        spec.workers.retain(|it| !target.spared.contains(&it.name));
         let options = DestroyOptions {
             skip_unreachable: true,
             skip_locked_workers: true,
@@ -386,21 +427,16 @@ impl Driver for Provisioner {
             namespace: access.namespace.clone(),
             expires: Duration::from_secs(access.lifetime_seconds),
         };
-        let issued = Session::open(self, target, context)?.run(|environment| {
+        let issued = Session::open(self, target, context)?.run_for_tenant(|environment| {
             let create = || credentials::create(&spec, &access, router_ca.as_deref(), environment);
-            let result = match create() {
+            match create() {
                 // An interrupted attempt has issued a token that nobody received.
                 Err(Error::Invalid(_)) => {
                     credentials::revoke(&spec, name, environment).and_then(|_| create())
                 }
                 result => result,
-            };
-            match result {
-                Err(Error::Invalid(message)) => Ok(Err(message)),
-                result => result.map(Ok),
             }
         })?;
-        let issued = issued.map_err(|it| Failure::new(FailureKind::Rejected, it))?;
         let expires = millis(&issued.expires);
         Ok(Credentials {
             server: format!("https://api-{}.{}", spec.name, spec.dns.zone),
@@ -435,7 +471,8 @@ pub(crate) fn parse(text: &str, target: &Target) -> Result<ClusterSpec, Failure>
 /// The target's cluster files, and their bundle.
 pub(crate) fn wanted(target: &Target) -> Result<Wanted, Failure> {
     let invalid = |error: Error| Failure::new(FailureKind::Invalid, error.to_string());
-    let wanted = Wanted::parse(&target.file, &target.base, None).map_err(invalid)?;
+    let wanted =
+        Wanted::parse_for(Manager::Broker, &target.file, &target.base, None).map_err(invalid)?;
     let dead = target.dead_workers.iter().map(|it| &it.file);
     let mut files = target.previous.iter().chain(dead);
     files.try_fold(wanted, |wanted, text| {

@@ -16,11 +16,12 @@ use age::secrecy::ExposeSecret as _;
 use anyhow::{Context as _, Result, bail};
 use broker::driver::{
     BackupReport, BackupRules, Context, Credentials, Driver, ReleaseFeatures, Report, RestorePoint,
-    Target, VolumeChange,
+    SupersededBackup, Target, VolumeChange,
 };
 use broker::hosts::provider::NO_CAPACITY;
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::parameters::Access;
+use broker::model::record::VolumeRequest;
 use broker::service::Service;
 use config::broker::Release;
 use daemon::logging::{self, LogFormat};
@@ -156,10 +157,13 @@ impl Driver for Simulated {
 
     fn change_volumes(
         &self,
-        _: &Target,
-        _: &VolumeChange<'_>,
-        _: &dyn Context,
+        target: &Target,
+        change: &VolumeChange<'_>,
+        context: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
+        if let VolumeRequest::Restore { .. } = change.request {
+            return self.call("restore-volumes", target, json!({}), Some(context));
+        }
         Err(Failure::new(
             FailureKind::Rejected,
             "the cluster has no volumes",
@@ -173,6 +177,18 @@ impl Driver for Simulated {
         _: &[String],
         _: &dyn Context,
     ) -> Result<(), Failure> {
+        Err(Failure::new(
+            FailureKind::Rejected,
+            "the cluster has no volumes",
+        ))
+    }
+
+    fn back_up_superseded(
+        &self,
+        _: &Target,
+        _: &SupersededBackup<'_>,
+        _: &dyn Context,
+    ) -> Result<Vec<String>, Failure> {
         Err(Failure::new(
             FailureKind::Rejected,
             "the cluster has no volumes",

@@ -79,7 +79,7 @@ impl Broker {
             "key": "broker.key",
             "state": "state",
             "accounts": [
-                {"name": "platform", "password_file": "password"},
+                {"name": "platform", "password_file": "password", "marketplace": true},
                 {"name": "acme", "password_file": "password", "tenant": "acme"},
             ],
             "provider": {"command": [binary(), "provider", broker.world.socket()], "timeout": "40s"},

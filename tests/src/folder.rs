@@ -71,3 +71,12 @@ fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     };
     attempt().with_context(|| format!("write {}", path.display()))
 }
+
+/// Deletes a directory that a test has created, with its content.
+///
+/// # Errors
+/// If it does not exist, or cannot be deleted.
+#[expect(clippy::disallowed_methods, reason = "it holds only a test's data")]
+pub fn remove(directory: impl AsRef<Path>) -> std::io::Result<()> {
+    fs::remove_dir_all(directory)
+}

@@ -126,7 +126,7 @@ impl Workshop<'_> {
         drop(server);
         if let Place::Embedded(state) = place {
             // They lie in memory, and the next is larger.
-            std::fs::remove_dir_all(state).context("state directory")?;
+            harness::folder::remove(state).context("state directory")?;
         }
         Ok(memory)
     }

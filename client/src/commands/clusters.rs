@@ -92,10 +92,13 @@ impl Account {
     pub(super) fn update(&self, target: &Target, update: &Update) -> Result<()> {
         let accepted: Cluster = self.send(Method::PATCH, &[&target.cluster], update)?;
         if known_state(&accepted.summary.operation)? != OperationState::InProgress {
-            return self.print(
-                &accepted,
-                "The cluster is as you asked; no host had to change.",
-            );
+            let text = match update.parameters.contains_key("accept_data_loss") {
+                true => {
+                    "The loss is accepted. Volumes of a worker that is down are restored once another worker has room: see `gatehouse show`."
+                }
+                false => "The cluster is as you asked; no host had to change.",
+            };
+            return self.print(&accepted, text);
         }
         let cluster = self.follow(accepted, target)?;
         output::result(self.json, &cluster, |_| String::new())

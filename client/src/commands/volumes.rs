@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, json};
-use tenant_api::{PointSelector, Update, Volumes, parse_point_time};
+use tenant_api::{PointSelector, Update, Volumes, is_unclaimed_volume, parse_point_time};
 
 use self::plan::RestorePlan;
 use super::Account;
@@ -22,7 +22,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn check_claim(claim: &str) -> Result<()> {
     ensure!(
-        claim.contains('/'),
+        claim.contains('/') || is_unclaimed_volume(claim),
         "the claim {claim} lacks its namespace: write it like default/{claim}"
     );
     Ok(())
@@ -88,7 +88,11 @@ impl Account {
             &selector,
             name.is_none() && !arguments.partial,
         )?;
-        for line in plan.describe(claims, name.as_deref()) {
+        let lines = plan.describe(claims, name.as_deref());
+        for line in lines
+            .into_iter()
+            .chain(plan.describe_retained(&before.volumes))
+        {
             progress(&line);
         }
         let warning = match arguments.without_undo {
@@ -100,11 +104,13 @@ impl Account {
             .0
             .iter()
             .map(|(volume, _)| json!({"claim": volume.claim, "as": name}));
-        let point = match &arguments.point {
-            Some(name) => ("restore_point", json!(name)),
-            None => ("backup", json!(plan.exact_time())),
+        let point = match (&selector, plan.exact_time()) {
+            (PointSelector::Named(name), _) => Some(("restore_point", json!(name))),
+            (_, Some(time)) | (PointSelector::At(time), None) => Some(("backup", json!(time))),
+            (PointSelector::Newest, None) => None,
         };
-        let mut parameters = vec![("restore_volumes", claims.collect()), point];
+        let mut parameters = vec![("restore_volumes", claims.collect())];
+        parameters.extend(point);
         parameters.extend(
             arguments
                 .partial

@@ -14,8 +14,8 @@ use crate::error::InvalidValue;
 use crate::net::kinds::{DurationKind, duration, label, size, socket_address};
 use crate::net::{DAY, HOUR, MINUTE, SECOND, YEAR};
 use crate::reader::kinds::{
-    FilePath, List, PathKind, Placed, Text, integer, list, mapping, named, placed, refuse_twice,
-    text, values,
+    Boolean, FilePath, List, PathKind, Placed, Text, integer, list, mapping, named, placed,
+    refuse_twice, text, values,
 };
 use crate::reader::{Fields, Kind, Mapping, Reader, declare_mapping};
 use crate::router::RegistryStore;
@@ -110,6 +110,12 @@ fn refuse_public(f: &mut Fields<'_>, admin: &Placed<std::net::SocketAddr>) {
 }
 
 impl Account {
+    /// The tenant of its orders, except for those that a marketplace places for its organizations.
+    #[must_use]
+    pub fn own_tenant(&self) -> &str {
+        self.tenant.as_ref().unwrap_or(&self.name)
+    }
+
     fn check_login(&self, has_provider: bool) -> Result<(), InvalidValue> {
         let has_groups = !self.admins.is_empty() || !self.viewers.is_empty();
         if has_groups && !has_provider {
@@ -147,14 +153,21 @@ declare_mapping! {
         pub name: String = required(label()),
         /// File with the password, at least 16 characters. Only its owner may be able to read it. Required without `admins` or `viewers`.
         pub password_file: Option<PathBuf> = optional(FilePath),
-        /// The tenant of all orders from this account. Set it for an account that a tenant uses directly. Default: each order's
-        /// `organization_guid`, as a platform sends it.
+        /// The tenant of all orders from this account. Default: its name.
         pub tenant: Option<String> =
             optional(text("a tenant", Some(TENANT_PATTERN), |it| { Self::check_tenant(it).map(|()| it.to_owned()) })),
+        /// Whether the account orders for many tenants, as Cloud Foundry does: each order's `organization_guid` is then its tenant.
+        /// Default: false, unless the account has no `tenant`, and is named `cloud-foundry` or already has clusters of other tenants.
+        pub marketplace: Option<bool> = optional(Boolean),
         /// Groups at the `oidc` provider whose members can do everything with this account's clusters.
         pub admins: Vec<String> = defaulted(groups(), json!([])),
         /// Groups whose members can see its clusters, and use kubectl with the role `view`.
         pub viewers: Vec<String> = defaulted(groups(), json!([])),
+    }
+    check(f) {
+        if marketplace == Some(Some(true)) && tenant.as_ref().is_some_and(Option::is_some) {
+            f.refuse("marketplace", InvalidValue::new("contradicts `tenant`").help("remove one of the two"));
+        }
     }
 }
 
@@ -291,7 +304,7 @@ declare_mapping! {
         pub check_every: Duration = defaulted(duration().usually(30 * SECOND, 4 * HOUR), json!("5m")),
         /// How long a worker, or a minority of the masters, must be down before it is replaced; 0 for never.
         pub replace_after: Duration = defaulted(duration().usually(MINUTE, DAY).or_zero(), json!("10m")),
-        /// How long a dead worker is kept, with its newer data, after its volumes were restored from a backup; 0 to release it at once.
+        /// How long a dead worker is kept, with its newer data, after its volumes were restored elsewhere; 0 to release it at once. If it returns, that data is backed up.
         pub keep_replaced_for: Duration = defaulted(up_to_a_year().usually(HOUR, 31 * DAY), json!("3d")),
         /// Maintenance window, in UTC, of clusters whose tenant has not chosen one: `02:00-06:00`, `Sat,Sun 22:00-04:00` or
         /// `Mon-Fri 01:00-03:00`. Default: any time.

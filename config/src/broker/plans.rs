@@ -68,6 +68,8 @@ pub struct Service {
     pub description: String,
     /// The lifetime of a binding that has no `expires` parameter.
     pub binding_lifetime: Duration,
+    /// The same for the binding of an application.
+    pub application_binding_lifetime: Duration,
 }
 
 impl Service {
@@ -212,16 +214,22 @@ impl Mapping for Service {
         let (shortest, longest) = Self::BINDING_LIFETIMES.into_inner();
         let binding_lifetime = f.defaulted(
             "binding_lifetime",
-            "Lifetime of a binding that has no `expires` parameter. Cloud Foundry does not renew \
-             bindings, so a bound app loses access after it.",
+            "Lifetime of a binding that has no `expires` parameter. Unless you set it, the binding of an \
+             application does not expire, because Cloud Foundry would not renew it.",
             duration().within(shortest, longest),
             json!("30d"),
         );
+        // Every token has an expiry, so one that is far away stands for none.
+        let application_binding_lifetime = match f.to_json()["binding_lifetime"].is_null() {
+            true => Duration::from_hours(50 * 365 * 24),
+            false => binding_lifetime?,
+        };
         Some(Self {
             id: id?,
             name: name?,
             description: description?,
             binding_lifetime: binding_lifetime?,
+            application_binding_lifetime,
         })
     }
 }

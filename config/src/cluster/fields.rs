@@ -31,7 +31,8 @@ use crate::net::url::https_url;
 use crate::plans::Plan;
 use crate::ports;
 use crate::reader::kinds::{
-    Boolean, FilePath, PathKind, Placed, choice, list, mapping, named, placed, refuse_twice, values,
+    Boolean, Declinable, FilePath, PathKind, Placed, choice, list, mapping, named, placed,
+    refuse_twice, values,
 };
 use crate::reader::{Fields, Mapping, declare_mapping};
 use crate::registrar::Credentials;
@@ -152,8 +153,9 @@ impl Mapping for ClusterSpec {
         );
         let backup = f.optional(
             "backup",
-            "Scheduled backups, run by the masters. Default: none.",
-            mapping::<Backup>(),
+            "Scheduled backups, run by the masters, or `none`. Default: daily backups to a key that the first `apply` generates beside \
+             this file. A cluster that a broker has ordered has the broker's backups instead.",
+            Declinable(mapping::<Backup>()),
         );
         let volumes = f.optional(
             "volumes",
@@ -367,7 +369,8 @@ impl Mapping for ClusterSpec {
             eviction: eviction?,
             resize: resize?,
             maintenance: maintenance?,
-            backup: backup?,
+            declines_backup: matches!(backup, Some(Some(None))),
+            backup: backup?.flatten(),
             volumes: volumes?,
             volume_backups: volume_backups?,
             runtime: runtime?,

@@ -1,5 +1,6 @@
 //! The deny list of an edge host: sources that may not reach its public ports.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ declare_mapping! {
     pub struct DenySources {
         /// Addresses or CIDR ranges.
         pub ranges: Vec<IpRange> = defaulted(list(placed(ip_range())).of_length(0..=10_000), json!([])) => values(ranges?),
-        /// Text files with one address or CIDR range on each line. A comment starts with `#` or `;`.
+        /// Text files with one address or CIDR range on each line, or one JSON object with the key `cidr`. A comment starts with `#` or `;`.
         pub files: Vec<PathBuf> = defaulted(list(FilePath).of_length(0..=16), json!([])),
     }
     check(f) {
@@ -62,22 +63,12 @@ impl DenyList {
         for (line, number) in source_lines(text).into_iter().zip(1..) {
             // Concatenated files have a byte order mark at the start of each part.
             let line = line.trim_start_matches('\u{feff}');
-            let content = line.split(['#', ';']).next().unwrap_or_default();
-            if content.trim().is_empty() {
-                continue;
-            }
-            let parsed = IpRange::parse(content.trim());
-            // Lists of IPv6 bogons have `::ffff:0:0/96`. No visitor's packet has such a source, and as IPv4 it is everyone.
-            let is_all_ipv4 = |range: &IpRange| range.base().is_ipv4() && range.prefix() == 0;
-            if content.contains(':') && parsed.as_ref().is_ok_and(is_all_ipv4) {
-                continue;
-            }
-            match parsed.and_then(deniable) {
-                Ok(range) => ranges.push(range),
+            match range_of(line.trim()) {
+                Ok(range) => ranges.extend(range),
                 Err(reason) => faults.push(Fault {
                     position: Position {
                         line: number,
-                        column: 1 + content.chars().take_while(|it| it.is_whitespace()).count(),
+                        column: 1 + line.chars().take_while(|it| it.is_whitespace()).count(),
                     },
                     field: String::new(),
                     reason,
@@ -107,6 +98,22 @@ impl DenyList {
             true => Err(Self::too_long(file)),
             false => Ok(list),
         }
+    }
+
+    /// This list without the networks that one of its ranges covers whole.
+    #[must_use]
+    pub fn sparing(&self, networks: &[IpRange]) -> Self {
+        let networks = BTreeSet::from_iter(networks.iter().copied());
+        let (mut kept, mut pending) = (Vec::new(), self.0.to_vec());
+        while let Some(range) = pending.pop() {
+            // A range sorts directly before the ranges inside it.
+            match networks.range(range..).next() {
+                Some(network) if *network == range => {}
+                Some(network) if range.overlaps(network) => pending.extend(range.halves()),
+                _ => kept.push(range),
+            }
+        }
+        Self::from(kept)
     }
 
     fn too_long(file: &Path) -> ConfigErrors {
@@ -166,6 +173,50 @@ impl fmt::Debug for DenyList {
     }
 }
 
+/// The range in one line of a file, if it has any.
+fn range_of(line: &str) -> Result<Option<IpRange>, InvalidValue> {
+    /// A line of Spamhaus's DROP lists. The last one has only metadata.
+    #[derive(Deserialize)]
+    struct Entry {
+        cidr: Option<IpRange>,
+        #[serde(rename = "type")]
+        kind: Option<String>,
+    }
+
+    if line.starts_with('{') {
+        let advice = "write one JSON object on each line, with its range in `cidr`";
+        return match serde_json::from_str(line) {
+            Ok(Entry {
+                cidr: Some(range), ..
+            }) => deniable(range).map(Some),
+            Ok(Entry { kind: Some(_), .. }) => Ok(None),
+            Ok(_) => Err(InvalidValue::new("this JSON object has no `cidr`").help(advice)),
+            Err(error) => Err(InvalidValue::new(format!("invalid JSON: {error}")).help(advice)),
+        };
+    }
+    let mut parts = line
+        .split('#')
+        .next()
+        .unwrap_or_default()
+        .split(';')
+        .map(str::trim);
+    let Some(content) = parts.next().filter(|it| !it.is_empty()) else {
+        return Ok(None);
+    };
+    if parts.any(|comment| IpRange::parse(comment).is_ok()) {
+        let reason = InvalidValue::new(
+            "a semicolon starts a comment, so the address after it would not be denied",
+        );
+        return Err(reason.help("write one address or range on each line"));
+    }
+    let range = IpRange::parse(content)?;
+    // Lists of IPv6 bogons have `::ffff:0:0/96`. No visitor's packet has such a source, and as IPv4 it is everyone.
+    if content.contains(':') && range.base().is_ipv4() && range.prefix() == 0 {
+        return Ok(None);
+    }
+    deniable(range).map(Some)
+}
+
 fn deniable(range: IpRange) -> Result<IpRange, InvalidValue> {
     match range.prefix() {
         0 => Err(
@@ -208,6 +259,23 @@ mod tests {
     }
 
     #[test]
+    fn json_lines_are_read_and_an_address_in_a_comment_is_reported() {
+        let text =
+            "{\"cidr\":\"192.0.2.0/24\",\"sblid\":\"SBL1\"}\n{\"type\":\"metadata\",\"records\":1}";
+        assert_eq!(parse(text).unwrap().to_string(), "192.0.2.0/24\n");
+        assert!(parse("; 192.0.2.7").unwrap().is_empty());
+        for (line, cause) in [
+            ("192.0.2.6; 192.0.2.7", "a semicolon"),
+            ("{\"ip\": \"192.0.2.7\"}", "has no `cidr`"),
+            ("{\"cidr\": \"0.0.0.0/0\"}", "every visitor"),
+            ("{", "invalid JSON"),
+        ] {
+            let error = parse(line).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+
+    #[test]
     fn repeated_lines_do_not_count_against_the_limit() {
         let list = parse(&"192.0.2.1\n".repeat(2 * DenyList::MAX_RANGES + 2)).unwrap();
         assert_eq!(list.ranges().len(), 1);
@@ -237,6 +305,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn only_a_network_that_a_range_covers_is_spared(
+            ranges in prop::collection::vec((address(), 2..9_u8), 0..10),
+            (base, prefix) in (address(), 2..9_u8),
+            addresses in prop::collection::vec(address(), 30),
+        ) {
+            let network = IpRange::around(base, prefix);
+            let list = DenyList::from(Vec::from_iter(ranges.into_iter().map(|(base, prefix)| IpRange::around(base, prefix))));
+            let is_covered = list.find(network.base()).is_some_and(|it| it.prefix() <= prefix);
+            let spared = list.sparing(&[network]);
+            for address in addresses.into_iter().chain([base]) {
+                let is_denied = list.find(address).is_some() && !(is_covered && network.contains(address));
+                prop_assert_eq!(spared.find(address).is_some(), is_denied);
+            }
+        }
+
         #[test]
         fn a_list_contains_what_its_ranges_contain(
             ranges in prop::collection::vec((address(), 2..10_u8), 0..30),

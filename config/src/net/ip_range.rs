@@ -142,6 +142,18 @@ impl IpRange {
         ranges
     }
 
+    /// The two ranges that it consists of. It must have more than one address.
+    pub(crate) fn halves(&self) -> [Self; 2] {
+        let upper = match self.base {
+            IpAddr::V4(base) => IpAddr::V4((base.to_bits() | 1 << (31 - self.prefix)).into()),
+            IpAddr::V6(base) => IpAddr::V6((base.to_bits() | 1 << (127 - self.prefix)).into()),
+        };
+        [self.base, upper].map(|base| Self {
+            base,
+            prefix: self.prefix + 1,
+        })
+    }
+
     /// Whether each of its addresses is in one of these ranges.
     pub(crate) fn is_covered_by(&self, ranges: &[Self]) -> bool {
         let parts = Vec::from_iter(ranges.iter().copied().filter(|range| range.overlaps(self)));

@@ -12,9 +12,9 @@ use crate::error::{InvalidValue, quoted};
 use crate::net::HostName;
 use crate::net::kinds::{duration, host_name, ip_address};
 use crate::ports;
-use crate::reader::kinds::{Boolean, list, named};
+use crate::reader::kinds::{Boolean, list, mapping, named};
 use crate::reader::{Fields, declare_mapping};
-use crate::router::{TTL_RANGE, ZoneRouter};
+use crate::router::{StaticRecord, TTL_RANGE, ZoneRouter};
 
 declare_mapping! {
     /// `dns:`.
@@ -32,6 +32,8 @@ declare_mapping! {
             => name_servers?.into_iter().collect(),
         /// How long resolvers may cache the routers' addresses. 1s to 1h.
         pub ttl: Duration = defaulted(duration().within(TTL_RANGE.0, TTL_RANGE.1), json!("30s")),
+        /// TXT and CAA records to serve besides the routers' own, such as `_psl` for the Public Suffix List.
+        pub records: Vec<StaticRecord> = defaulted(list(mapping::<StaticRecord>()).of_length(0..=100), json!([])),
     }
 }
 

@@ -482,6 +482,29 @@ impl<K: Kind> Kind for Named<K> {
     }
 }
 
+/// A section that the word `none` declines.
+#[derive(Clone, Copy, Debug)]
+pub struct Declinable<K>(pub K);
+
+impl<K: Kind> Kind for Declinable<K> {
+    type Value = Option<K::Value>;
+
+    fn read(&self, node: &Node, reader: &mut Reader) -> Option<Self::Value> {
+        match &node.value {
+            Value::Mapping(_) => self.0.read(node, reader).map(Some),
+            Value::Text(word) if word == "none" => Some(None),
+            _ => {
+                reader.refuse_type(node, "`none` or a mapping of fields");
+                None
+            }
+        }
+    }
+
+    fn schema(&self) -> Json {
+        json!({ "anyOf": [self.0.schema(), choice(&[("none", ())]).schema()] })
+    }
+}
+
 /// A mapping with declared fields.
 #[derive(Debug)]
 pub struct MappingKind<T>(PhantomData<fn() -> T>);

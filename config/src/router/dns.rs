@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::StaticRecord;
 use crate::error::InvalidValue;
 use crate::net::HostName;
 use crate::net::kinds::{duration, host_name, ip_address, socket_address};
@@ -28,6 +29,8 @@ declare_mapping! {
         pub routers: Vec<ZoneRouter> = required(list(placed(mapping::<ZoneRouter>())).of_length(1..=16)) => values(routers?),
         /// How long resolvers may cache the routers' addresses. 1s to 1h.
         pub ttl: Duration = defaulted(duration().within(TTL_RANGE.0, TTL_RANGE.1), json!("30s")),
+        /// TXT and CAA records to serve besides the routers' own, such as `_psl` for the Public Suffix List.
+        pub records: Vec<StaticRecord> = defaulted(list(mapping::<StaticRecord>()).of_length(0..=100), json!([])),
     }
     check(f) {
         if let Some(addresses) = &addresses {

@@ -1,12 +1,14 @@
 //! The commands that run on hosts.
 
 use std::io;
+use std::os::unix::net::UnixDatagram;
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use daemon::logging::{self, LogFormat};
 
+use crate::backup_copy::{self, CopyServerArgs};
 use crate::balance::{self, BalanceArgs};
 use crate::binary;
 use crate::egress;
@@ -15,7 +17,7 @@ use crate::ingress_guard;
 use crate::load_balancer;
 use crate::oidc;
 use crate::storage::controller::{self, ControllerArgs};
-use crate::storage::{jobs, stream};
+use crate::storage::{jobs, shutdown, stream};
 use crate::tcp_relay::{self, RelayArgs};
 use crate::wireguard;
 
@@ -67,6 +69,12 @@ pub enum Command {
     /// Provide this worker's persistent volumes
     #[command(hide = true)]
     StorageController(ControllerArgs),
+    /// Unmount this worker's persistent volumes, if the host is shutting down
+    #[command(hide = true)]
+    StorageShutdown,
+    /// Store the second copy of a master's scheduled backups
+    #[command(hide = true)]
+    BackupCopyServer(CopyServerArgs),
     /// Run one job on this worker's persistent volumes
     #[command(hide = true)]
     Storage {
@@ -91,6 +99,7 @@ impl Command {
     /// Runs it, and prints its error.
     #[must_use]
     pub fn run(&self) -> ExitCode {
+        deletion::set_fallback_log(log_to_journal);
         let (name, result) = match self {
             Self::Agent => ("agent", host::serve(io::stdin(), io::stdout())),
             Self::Balance(args) => ("balance", with_logging(|| balance::run(args))),
@@ -98,6 +107,11 @@ impl Command {
             Self::StorageController(args) => {
                 ("storage-controller", with_logging(|| controller::run(args)))
             }
+            Self::StorageShutdown => ("storage-shutdown", shutdown::run()),
+            Self::BackupCopyServer(args) => (
+                "backup-copy-server",
+                with_logging(|| backup_copy::run(args)),
+            ),
             Self::EgressProxy => ("egress-proxy", with_logging(egress::run)),
             Self::IngressGuard => ("ingress-guard", with_logging(ingress_guard::run)),
             Self::LoadBalancer => ("load-balancer", with_logging(load_balancer::run)),
@@ -121,6 +135,18 @@ impl Command {
             }
         }
     }
+}
+
+/// The output of a job or a reset goes to the provisioner, and not to this host's log.
+fn log_to_journal(line: &str) {
+    // The priority is daemon.info. A journal that is stuck must not hold up a volume.
+    let _ = UnixDatagram::unbound().and_then(|socket| {
+        socket.set_nonblocking(true)?;
+        socket.send_to(
+            format!("<30>gatehouse-storage: {line}").as_bytes(),
+            "/run/systemd/journal/dev-log",
+        )
+    });
 }
 
 fn with_logging(run: impl FnOnce() -> Result<()>) -> Result<()> {

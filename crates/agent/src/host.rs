@@ -39,7 +39,7 @@ use self::line::{Incoming, Output};
 use self::lock::Lock;
 pub use self::tree::Tree;
 use self::unit::Stale;
-use crate::protocol::{Answer, Failure, HEARTBEAT, Peer, Request, Told};
+use crate::protocol::{Answer, Failure, HEARTBEAT, HolderKind, Peer, Request, Told};
 
 /// How long an application may take to answer a question of ours.
 const ASK_PATIENCE: Duration = Duration::from_secs(5);
@@ -61,6 +61,7 @@ pub(crate) fn serve(
         peer,
         output: Output::new(output, ended),
         lock: None,
+        holder_kind: HolderKind::Operator,
         stale: Stale::default(),
         received: BTreeSet::new(),
     };
@@ -77,6 +78,7 @@ struct Agent {
     peer: Arc<Peer>,
     output: Output,
     lock: Option<Lock>,
+    holder_kind: HolderKind,
     stale: Stale,
     /// Items that this connection has put into the store. Nothing links to a snapshot that waits to be restored.
     received: BTreeSet<String>,
@@ -138,11 +140,16 @@ impl Agent {
                         });
                     }
                 };
-                let lock = match Lock::take(&self.tree, holder, command, force, peer, waits) {
-                    Err(error) if error.is::<lock::Held>() => {
-                        return Ok(Answer::Held(error.to_string()));
+                let kind = self.holder_kind;
+                let lock = match Lock::take(&self.tree, holder, kind, command, force, peer, waits) {
+                    Ok(lock) => lock,
+                    Err(error) => {
+                        let held: lock::Held = error.downcast()?;
+                        return Ok(match kind {
+                            HolderKind::Broker => Answer::HeldBy(held.kind(), held.to_string()),
+                            HolderKind::Operator => Answer::Held(held.to_string()),
+                        });
                     }
-                    result => result?,
                 };
                 // The previous holder may have claimed the host meanwhile.
                 owner::check(&self.tree, &cluster)?;
@@ -151,6 +158,7 @@ impl Agent {
                 }
                 self.lock = Some(lock);
             }
+            Request::ActForBroker => self.holder_kind = HolderKind::Broker,
             Request::Unlock => self.lock = None,
             Request::Lacks(items) => return Ok(Answer::Lacks(store::lacks(&self.tree, items)?)),
             Request::Put {

@@ -8,6 +8,10 @@ pub const STORE: &str = "/opt/gatehouse/store";
 pub const BIN: &str = "/opt/gatehouse/bin";
 /// The folder of what the provisioner knows of a host: its receipt.
 pub const STATE: &str = "/var/lib/gatehouse";
+/// The directory with the volumes' images and their mount points.
+pub const VOLUME_ROOT: &str = "/var/lib/gatehouse-storage";
+/// The directory with the static volumes of the setting `volumes`.
+pub const STATIC_VOLUME_ROOT: &str = "/var/lib/gatehouse-volumes";
 /// What lasts until the next boot: the agent, the lock.
 pub const RUNTIME: &str = "/run/gatehouse";
 /// Its modification time is that of the last attempt to install packages.

@@ -26,6 +26,8 @@ pub mod protocol;
 
 pub mod host;
 
+pub mod admin_tls;
+
 mod balance;
 pub mod egress;
 pub mod ingress_guard;
@@ -34,6 +36,7 @@ pub mod storage;
 pub mod tcp_relay;
 mod wireguard;
 
+pub mod backup_copy;
 pub mod load_balancer;
 
 pub mod cli;

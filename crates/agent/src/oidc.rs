@@ -7,6 +7,7 @@ mod provider;
 use std::convert::Infallible;
 use std::fs;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -48,7 +49,8 @@ type Cache = Mutex<Option<(Instant, Result<String, String>)>>;
 struct Issuers {
     provider: Option<Provider>,
     cache: Cache,
-    broker_keys: Option<String>,
+    /// The file of the broker's keys.
+    broker_keys: PathBuf,
 }
 
 /// The relay's discovery document.
@@ -82,7 +84,7 @@ pub(crate) fn run() -> Result<()> {
     let issuers = Issuers {
         provider: provider()?,
         cache: Cache::default(),
-        broker_keys: broker_keys()?,
+        broker_keys: BROKER_KEYS.into(),
     };
     let shared = Arc::new((TlsAcceptor::from(Arc::new(tls)), issuers));
     block_on(async {
@@ -108,13 +110,6 @@ fn provider() -> Result<Option<Provider>> {
     Ok(serde_json::from_slice(&fs::read(CONFIG)?)?)
 }
 
-fn broker_keys() -> Result<Option<String>> {
-    match fs::read_to_string(BROKER_KEYS) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        result => Ok(Some(result.context(BROKER_KEYS)?)),
-    }
-}
-
 impl Issuers {
     /// Discovery always succeeds, so the API server's start does not depend on the provider.
     async fn document(&self, path: &str) -> Result<String, String> {
@@ -123,12 +118,11 @@ impl Issuers {
         };
         let path = path.trim_start_matches('/');
         if let Some(name) = path.strip_prefix(BROKER) {
-            let keys = self
-                .broker_keys
-                .as_ref()
-                .ok_or("the cluster has no broker")?;
+            // The API server keeps what it fetches after a change of its configuration, which may be long before this relay restarts.
+            let keys = fs::read_to_string(&self.broker_keys)
+                .map_err(|error| format!("cannot read the broker's keys: {error}"))?;
             return Ok(match name {
-                "keys" => keys.clone(),
+                "keys" => keys,
                 _ => discovery(ISSUER, BROKER),
             });
         }
@@ -168,4 +162,24 @@ async fn keys(provider: &Provider, cache: &Cache) -> Result<String, String> {
         tracing::warn!(error, "cannot fetch the provider's keys");
     }
     cache.insert((Instant::now(), keys)).1.clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_key_is_not_served_until_a_restart() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let issuers = Issuers {
+            provider: None,
+            cache: Cache::default(),
+            broker_keys: file.path().to_owned(),
+        };
+        for keys in ["old and new", "new"] {
+            fs::write(file.path(), keys).unwrap();
+            let served = block_on(async { anyhow::Ok(issuers.document("/broker/keys").await) });
+            assert_eq!(served.unwrap().as_deref(), Ok(keys));
+        }
+    }
 }

@@ -45,6 +45,8 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         generation: Option<u64>,
     },
+    /// Mark this connection's locks as a broker's, and respond with [`Answer::HeldBy`] in place of [`Answer::Held`].
+    ActForBroker,
     /// Give the lock back.
     Unlock,
     /// Which of these items the host's store lacks, or holds damaged.
@@ -208,6 +210,8 @@ pub enum Answer {
     Owner(Option<Identity>),
     /// Of [`Request::Lock`], if somebody else holds it: who, and since when.
     Held(String),
+    /// The same after [`Request::ActForBroker`], with the kind of holder. The lock of an agent of 0.3.0 has none.
+    HeldBy(Option<HolderKind>, String),
     /// Of [`Request::Lacks`].
     Lacks(Vec<String>),
     /// Of [`Request::Run`] and [`Request::Call`], which succeed whatever the status is.
@@ -220,6 +224,16 @@ pub enum Answer {
     Responded(Vec<SocketAddr>),
     /// Of [`Request::Reset`]: what was removed.
     Removed(Vec<String>),
+}
+
+/// What holds a host's lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HolderKind {
+    /// A task of a broker.
+    Broker,
+    /// An operator's command, or a program that uses the library.
+    Operator,
 }
 
 /// Which packets get to a pod and back.

@@ -4,6 +4,9 @@
 //! A PersistentVolume names the worker and the copy that hold its data ([`volume`]), so one API request commits a move or a
 //! restore. The controller makes the worker follow those objects. The provisioner copies data with [`jobs`].
 //!
+//! An image that has been in service is deleted only on its owner's request, or when a verified copy exists. No timer deletes one,
+//! and neither does the absence of an object.
+//!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 mod headroom;
@@ -15,6 +18,7 @@ pub mod volume;
 mod blocks;
 mod mounts;
 mod prefetch;
+mod records;
 pub mod snapshot;
 
 mod container;
@@ -25,6 +29,7 @@ mod disk;
 mod export;
 mod import;
 mod receive;
+pub(crate) mod shutdown;
 
 mod server;
 

@@ -36,19 +36,32 @@ impl Admin {
         })
     }
 
-    pub(crate) async fn serve(self, broker: &Arc<Broker>) -> Infallible {
-        let page = async {
-            let Some(listener) = self.page else { return };
-            if let Ok(address) = listener.local_addr() {
-                tracing::info!(%address, "serving the fleet page");
-            }
-            let broker = Arc::clone(broker);
+    /// Serves the page on a thread of its own until the process exits, because most of its responses report on the whole fleet.
+    pub(crate) fn start_page(&mut self, broker: &Arc<Broker>) -> Result<()> {
+        let Some(listener) = self.page.take() else {
+            return Ok(());
+        };
+        tracing::info!(address = %listener.local_addr()?, "serving the fleet page");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let broker = Arc::clone(broker);
+        let serve = move || {
             let served = daemon::page::serve(listener, move |it| page::respond(&broker, it));
-            if let Err(error) = served.await {
+            if let Err(error) = runtime.block_on(served) {
                 tracing::error!(%error, "cannot serve the fleet page");
             }
         };
-        tokio::join!(socket::serve(&self.socket, broker), page).0
+        let thread = std::thread::Builder::new().name("page".to_owned());
+        thread
+            .spawn(serve)
+            .map(drop)
+            .context("cannot start the thread of the fleet page")
+    }
+
+    /// Serves the socket.
+    pub(crate) async fn serve(self, broker: &Arc<Broker>) -> Infallible {
+        socket::serve(&self.socket, broker).await
     }
 }
 

@@ -34,10 +34,10 @@ use self::audit_log::{AuditLog, Entry};
 use self::login::Logins;
 use self::response::error;
 use crate::decisions::api_shares::Demand;
+use crate::model::rejection::MAX_BODY_BYTES;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
 
-const MAX_BODY_BYTES: usize = 64 * 1024;
 /// Platforms give up after 60 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSION: &str = "x-broker-api-version";
@@ -200,7 +200,7 @@ async fn admit(
     let demand = Demand {
         account: &account.name,
         user: None,
-        is_marketplace: account.tenant.is_none(),
+        is_marketplace: account.marketplace == Some(true),
         is_change: entry.is_audited(),
     };
     request.extensions_mut().insert(Arc::clone(&account));

@@ -1,7 +1,7 @@
 //! What happens to a cluster, as pure functions of its record.
 //!
 //! `gate` permits destruction, `limits` bounds replacements, `slots` chooses hosts, `rollout` paces changes to many clusters,
-//! and `schedule` says what is due.
+//! `control_plane` replaces lost masters, `unsaved` tracks the data that only a host's disk has, and `schedule` says what is due.
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
@@ -11,11 +11,14 @@ pub(crate) mod applications;
 pub(crate) mod volumes;
 pub(crate) mod zones;
 
+pub(crate) mod control_plane;
 pub(crate) mod gate;
 pub(crate) mod limits;
-pub(crate) mod orders;
 pub(crate) mod rollout;
+pub(crate) mod unsaved;
 pub(crate) mod user_tokens;
+
+pub(crate) mod orders;
 
 pub mod commands;
 pub(crate) mod slots;

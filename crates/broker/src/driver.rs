@@ -23,7 +23,9 @@ use crate::model::traffic::Reading;
 
 pub use cluster_file::is_immutable;
 pub(crate) use cluster_file::{in_file, target};
-pub use volumes::{BackupReport, BackupRules, RestorePoint, VolumeChange, VolumeResult};
+pub use volumes::{
+    BackupReport, BackupRules, RestorePoint, SupersededBackup, VolumeChange, VolumeResult,
+};
 
 /// Works on the hosts of clusters.
 pub trait Driver: Send + Sync {
@@ -108,10 +110,13 @@ pub trait Driver: Send + Sync {
     /// If the check could not be made.
     fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure>;
 
-    /// Writes a backup to `file`, and verifies it. Without a file, it adds a restore point of the volumes.
+    /// Writes a backup to `file`, and verifies it. Without a file, it adds a restore point, which needs no master.
+    ///
+    /// The restore point of a cluster that [is being deleted](Target::is_being_deleted) is final. It stops each worker's pods, and
+    /// reports a volume as saved only if it has its last write. A worker with a failed volume keeps or restarts its pods.
     ///
     /// # Errors
-    /// If either fails. A single volume's failure is in the report, except in a final backup, after whose failure the pods run again.
+    /// If either fails. A single volume's failure is in the report, except in a final backup with a file. After an error, the pods run again.
     fn backup(
         &self,
         target: &Target,
@@ -144,13 +149,37 @@ pub trait Driver: Send + Sync {
         context: &dyn Context,
     ) -> Result<(), Failure>;
 
+    /// Backs up the copies of volumes that restores have superseded on a worker, and frees their space. Returns their
+    /// claims; none if it has no such copy.
+    ///
+    /// # Errors
+    /// [`Unreachable`](crate::model::failure::FailureKind::Unreachable) if the worker or the API does not respond.
+    fn back_up_superseded(
+        &self,
+        target: &Target,
+        request: &SupersededBackup<'_>,
+        context: &dyn Context,
+    ) -> Result<Vec<String>, Failure>;
+
     /// Lists the restore points of a cluster's volumes, without contacting a host.
     ///
     /// # Errors
     /// If its backup directory cannot be read.
     fn restore_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure>;
 
-    /// Creates the cluster from a backup. The hosts in the backup are gone, and its bindings' credentials are revoked.
+    /// Whether a file is known to be the intact `config` of one of the cluster's repositories, because its keys authenticate it.
+    fn is_repository_config(
+        &self,
+        _target: &Target,
+        _release: &Release,
+        _repository: &Path,
+        _file: &Path,
+    ) -> bool {
+        false
+    }
+
+    /// Puts a backup on the masters, and starts the cluster. The backup's hosts that the cluster file lacks are gone, and
+    /// workers keep the volumes that they have.
     ///
     /// # Errors
     /// Why the cluster is not running.
@@ -210,9 +239,17 @@ pub trait Context: Sync {
     /// The provider's.
     fn resize(&self, node: &str) -> Result<(), Failure>;
 
+    /// What to call before the cluster's repository is declared damaged, if other brokers have copies of it.
+    fn backup_repair(&self) -> Option<BackupRepair> {
+        None
+    }
+
     /// Set when the driver should stop as soon as that is safe.
     fn cancelled(&self) -> &Arc<AtomicBool>;
 }
+
+/// Replaces the damaged and missing files of a cluster's backup directory with intact copies.
+pub type BackupRepair = Arc<dyn Fn() + Send + Sync>;
 
 /// The optional parts of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -256,9 +293,16 @@ pub struct Target {
     pub accepted_losses: Vec<String>,
     /// The newest verified backup.
     pub backup: Option<PathBuf>,
+    /// The hosts that [`Driver::destroy`] must leave as they are, for the data on their disks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spared: Vec<String>,
     /// Whether the next backup is the final one.
     #[serde(default)]
     pub is_being_deleted: bool,
+    /// For [`Driver::restore`] of a running cluster's control plane: the names of the bindings' credentials that stay valid.
+    /// `None` if all hosts are new, and every binding is revoked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub valid_bindings: Option<Vec<String>>,
     /// For [`Driver::apply`]: the sealed order that the masters must store once the cluster has these hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<String>,
@@ -318,6 +362,12 @@ pub struct Report {
     pub rollbacks: BTreeMap<String, BTreeMap<String, Millis>>,
     /// For each node that is down: the groups of portable claims that have room elsewhere, and whose pods need no other claim on it.
     pub separable: BTreeMap<String, Vec<Vec<String>>>,
+    /// For each node that is down: the pods that use its claims.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub waiting_pods: BTreeMap<String, Vec<String>>,
+    /// For each worker whose disk was read: the claims of which it has a copy that is no longer in service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub superseded: BTreeMap<String, Vec<String>>,
     /// The claims that should have backups.
     pub protected: Vec<String>,
     /// The nodes for whose portable volumes the other workers have no room.
@@ -355,6 +405,12 @@ impl Report {
     pub(crate) fn is_up(&self, node: &str) -> Option<bool> {
         let mut down = self.workers_down.as_ref()?.iter().chain(&self.masters_down);
         Some(down.all(|it| it != node))
+    }
+
+    /// Whether a host of the cluster file has shown a sign of life.
+    pub(crate) fn responds(&self, node: &str) -> bool {
+        let has_run = self.workers_down.is_some() || !self.unreachable.is_empty();
+        self.systems.contains_key(node) || (has_run && self.unreachable.iter().all(|it| it != node))
     }
 
     pub(crate) fn claims_on(&self, node: &str) -> Option<Vec<String>> {

@@ -88,6 +88,7 @@ impl Reporter<'_> {
             down_since: health.and_then(|it| it.down.get(&slot.name).copied().map(seconds)),
             claims: cluster.claims_on(&slot.name).to_vec(),
             replace_requested: slot.request.is_some(),
+            is_kept: false,
             kept_until: None,
         });
         let kept = cluster
@@ -103,9 +104,9 @@ impl Reporter<'_> {
                 down_since: None,
                 claims: it.claims.clone(),
                 replace_requested: false,
-                kept_until: Some(seconds(
-                    gate::release_at(cluster, index, &self.at).max(self.at.now),
-                )),
+                is_kept: true,
+                kept_until: gate::release_at(cluster, index, &self.at)
+                    .map(|it| seconds(it.max(self.at.now))),
             });
         let backups = cluster.backups.iter().map(|it| BackupFile {
             taken: seconds(it.taken),
@@ -257,6 +258,9 @@ fn activity(cluster: &Cluster, is_claimed: bool) -> Option<String> {
         return progress;
     }
     let verb = verb(operation.kind);
+    if let (None, Some(lock)) = (&progress, &operation.lock_wait) {
+        return Some(format!("Waiting to {verb}: {}", lock.message));
+    }
     Some(
         progress.unwrap_or_else(|| match (is_claimed, operation.failures) {
             (true, _) => format!("Starting to {verb}"),

@@ -32,9 +32,9 @@ mod shared;
 pub mod state;
 
 pub mod replication;
+mod transactions;
 
 mod tasks;
-mod transactions;
 
 pub mod admin;
 mod api;

@@ -10,8 +10,13 @@
 //! that its term is over, so a follower uses a listing only after the store has confirmed the term. None of this depends on clocks.
 //!
 //! There are two exceptions. Before the first election no directory is marked, and any that has been used with the store may lead.
-//! And `promote` lets the operator give up the backups that no running broker has. The protocol also assumes that a directory
-//! loses files only together with its [`ID_FILE`]. `simulation::replication` checks the invariant under random faults.
+//! And `promote` lets the operator give up the backups that no running broker has.
+//!
+//! A disk can also damage or lose single files, so the second invariant is that **no broker gives up an intact file, unless the
+//! leader has deleted or replaced it on purpose**. Each copy of a cluster's directory has a `Manifest` with the checksums of its
+//! files. The leader repairs its directory from any broker before and after each task, and a follower copies only what the leader's
+//! manifest lists. A follower whose own manifest has changes that the leader's lacks, or a file that the leader has lost, changes
+//! nothing until the leader has merged its directory. `simulation::replication` checks both invariants under random faults.
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
@@ -22,11 +27,19 @@ pub(crate) mod connection;
 pub(crate) mod environment;
 
 mod leader_client;
+mod peers;
+
+mod copy;
+mod listed_copy;
+mod merge;
 
 pub(crate) mod election;
 pub(crate) mod follower;
+pub(crate) mod handover;
 pub(crate) mod leader;
+pub(crate) mod repair;
 
+pub(crate) mod scrub;
 pub(crate) mod server;
 
 use std::fs;
@@ -45,14 +58,17 @@ use daemon::files::Replacement;
 pub(crate) use self::election::promote;
 use self::follower::Follower;
 use self::roster::Member;
+use crate::driver::BackupRepair;
 use crate::model::random;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
+use crate::storage::manifest::Depth;
 use crate::storage::mirror::existing;
+pub use crate::storage::replicas::ID_FILE;
 
-/// The file in the backup directory that names this copy. A reinstalled host gets another.
-pub const ID_FILE: &str = ".replica";
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How often the leader checks that it can write.
+const DISK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Checks that the settings can work.
 pub(crate) fn check(config: &BrokerConfig) -> Result<()> {
@@ -84,7 +100,9 @@ pub(crate) fn start(broker: &Arc<Broker>, auditor: &Arc<Auditor>) -> Result<()> 
         address: listener.local_addr()?,
         ca,
         token: random::name("", 32),
+        has_manifests: true,
     };
+    broker.replicating.get_or_init(|| Arc::downgrade(broker));
     let follower = Arc::new(Follower::new(member.id.clone()));
     let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
         thread::Builder::new()
@@ -108,6 +126,23 @@ pub(crate) fn start(broker: &Arc<Broker>, auditor: &Arc<Auditor>) -> Result<()> 
     };
     spawn("election", Box::new(elect))?;
     let own = Arc::clone(broker);
+    let watch_disk = move || {
+        repeat(&own, "handover", || {
+            thread::sleep(DISK_INTERVAL);
+            own.runtime.block_on(handover::step(&*own, 0)).map(drop)
+        })
+    };
+    spawn("handover", Box::new(watch_disk))?;
+    let (own, repairing) = (Arc::clone(broker), Arc::clone(&follower));
+    let read_all = move || {
+        let scrub = |cluster: &str| {
+            own.runtime
+                .block_on(scrub::scrub(&*own, &repairing, cluster))
+        };
+        repeat(&own, "scrub", || scrub::round(&*own, scrub))
+    };
+    spawn("scrub", Box::new(read_all))?;
+    let own = Arc::clone(broker);
     spawn(
         "follower",
         Box::new(move || {
@@ -125,6 +160,50 @@ pub(crate) fn share(broker: &Broker, cluster: &str) -> Result<()> {
         return Ok(());
     }
     broker.runtime.block_on(leader::share(broker, cluster))
+}
+
+/// Runs a task's access to a cluster's directory: after the repair of that directory, and so that its changes count as deliberate.
+pub(crate) fn with_directory<T>(
+    broker: &Broker,
+    cluster: &str,
+    depth: Depth,
+    access: impl FnOnce() -> T,
+) -> T {
+    if broker.config.replication.is_none() {
+        return access();
+    }
+    let runtime = &broker.runtime;
+    let task = runtime.block_on(repair::start_task(broker, cluster, depth));
+    let result = access();
+    runtime.block_on(repair::finish_task(broker, cluster, task));
+    result
+}
+
+/// What a task calls when it cannot read a cluster's repository.
+pub(crate) fn backup_repair(broker: &Broker, cluster: &str) -> Option<BackupRepair> {
+    let (broker, cluster) = (broker.replicating.get()?.upgrade()?, cluster.to_owned());
+    Some(Arc::new(move || {
+        let verify = repair::verify(&*broker, &cluster, Depth::AllData);
+        broker.runtime.block_on(verify);
+    }))
+}
+
+/// Runs [`handover::step`] on a worker thread. If that has ended the term, the next leader repeats the task.
+pub(crate) fn has_handed_over(broker: &Broker, wanted_bytes: u64) -> bool {
+    if broker.config.replication.is_none() {
+        return false;
+    }
+    let result = broker
+        .runtime
+        .block_on(handover::step(broker, wanted_bytes));
+    result.unwrap_or_else(|error| {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "cannot hand the leadership over"
+        );
+        // The lease may have ended, and the task's failure must not count if the next attempt succeeds.
+        true
+    })
 }
 
 /// A step's failure is a problem of the broker until it succeeds again.

@@ -23,7 +23,7 @@ use crate::decisions::slots;
 use crate::driver::{self, Driver};
 use crate::model::record::Host;
 use crate::replication;
-use crate::shared::Broker;
+use crate::shared::{Broker, off_api_thread};
 use crate::state::auditor::Auditor;
 use crate::state::{last_known, storage};
 use crate::storage::key::Key;
@@ -123,7 +123,7 @@ impl Service {
         result
     }
 
-    async fn serve(self, driver: Box<dyn Driver>) -> Result<()> {
+    async fn serve(mut self, driver: Box<dyn Driver>) -> Result<()> {
         let (mut terminate, mut interrupt) = (
             signal(SignalKind::terminate())?,
             signal(SignalKind::interrupt())?,
@@ -138,11 +138,13 @@ impl Service {
         let _lock = storage::lock(&config.state)?;
         storage::ensure_migrated(&config)?;
         let store = storage::open(&config).await?;
-        let auditor = Arc::new(Auditor::start(&config, &store).await?);
+        let (auditor, records) = Auditor::start(&config, &store).await?;
+        let auditor = Arc::new(auditor);
+        self.logins.recognize_marketplaces(&records);
         let api = TcpListener::bind(config.listen)
             .await
             .with_context(|| format!("cannot listen on {}", config.listen))?;
-        let admin = Admin::bind(&config)?;
+        let mut admin = Admin::bind(&config)?;
         let broker = Arc::new(Broker::new(
             Arc::clone(&config),
             self.plans,
@@ -151,16 +153,23 @@ impl Service {
             store,
         ));
         replication::start(&broker, &auditor)?;
+        admin.start_page(&broker)?;
         let threads = workers::start(&broker).context("cannot start the worker threads")?;
         let renewals = self.logins.renewals.clone();
         let routes =
             api::routes(&broker, &auditor, self.logins).context("cannot start the audit log")?;
         tracing::info!(address = %api.local_addr()?, "serving the Open Service Broker API");
         notify::notify(notify::READY);
+        let (own, own_auditor) = (Arc::clone(&broker), Arc::clone(&auditor));
+        let audits = off_api_thread(async move || own_auditor.watch(&own).await);
+        let own = Arc::clone(&broker);
+        let ticks = off_api_thread(async move || workers::tick(&own).await);
+        let own = Arc::clone(&broker);
+        let last_known = off_api_thread(async move || last_known::keep(&own).await);
         let stop = async {
             tokio::select! {
                 () = signalled() => {}
-                () = auditor.watch(&broker) => {}
+                () = audits => {}
             }
             notify::notify(notify::STOPPING);
             tracing::info!("stopping after the running steps");
@@ -178,9 +187,9 @@ impl Service {
         };
         let _no_renewals = tokio::select! {
             no_renewals = stop => no_renewals,
-            never = upkeep::keep(&broker, &auditor) => match never {},
-            never = last_known::keep(&broker) => match never {},
-            never = workers::tick(&broker) => match never {},
+            never = upkeep::keep(&broker, &auditor, records) => match never {},
+            never = last_known => match never {},
+            never = ticks => match never {},
             never = admin.serve(&broker) => match never {},
             never = listener::serve(api, self.tls, &config, routes) => match never {},
         };

@@ -1,13 +1,18 @@
 //! What the API, the worker threads and the operator's endpoints share.
 
+mod shares;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Instant;
 
 use config::broker::{BrokerConfig, PlansFile, Release};
 use store::Store;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
+use self::shares::Readers;
+pub(crate) use self::shares::Shares;
 use crate::decisions::rollout;
 use crate::driver::{self, Driver, ReleaseFeatures, Target};
 use crate::model::clock;
@@ -15,7 +20,9 @@ use crate::model::record::{Cluster, Settings, Stage, Subject, TokenKeys};
 use crate::model::situation::Policy;
 use crate::model::traffic::History;
 use crate::storage::database::Transaction;
+use crate::storage::disk::BackupDisk;
 use crate::storage::key::Key;
+use crate::storage::replicas::ReplicaLocks;
 use crate::storage::view::View;
 
 /// The requests that may wait for the bindings of one cluster.
@@ -35,9 +42,18 @@ pub(crate) struct Broker {
     pub(crate) tasks: Counters<(&'static str, &'static str)>,
     /// API responses, by status code.
     pub(crate) responses: Counters<u16>,
+    /// As the last survey found it.
+    pub(crate) backup_disk: Mutex<Option<BackupDisk>>,
+    pub(crate) replicas: ReplicaLocks,
+    /// When this broker has handed the leadership over.
+    pub(crate) handovers: Mutex<Vec<Instant>>,
+    /// This broker, once it replicates its backups. It is for callbacks that cannot borrow it.
+    pub(crate) replicating: OnceLock<Weak<Self>>,
     traffic: Mutex<History>,
     /// By cluster.
-    binding_waiters: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    binding_waiters: Shares,
+    /// For the lists of restore points.
+    pub(crate) point_readers: Readers,
     /// By bundle, which must not change while a cluster uses it.
     features: Mutex<BTreeMap<PathBuf, ReleaseFeatures>>,
 }
@@ -72,8 +88,13 @@ impl Broker {
             runtime: tokio::runtime::Handle::current(),
             tasks: Counters::default(),
             responses: Counters::default(),
+            backup_disk: Mutex::default(),
+            replicas: ReplicaLocks::default(),
+            handovers: Mutex::default(),
+            replicating: OnceLock::new(),
             traffic: Mutex::default(),
-            binding_waiters: Mutex::default(),
+            binding_waiters: Shares::new(MAX_BINDING_WAITERS),
+            point_readers: Readers::default(),
             features: Mutex::default(),
         }
     }
@@ -133,13 +154,7 @@ impl Broker {
 
     /// The places of the requests that wait for a cluster's bindings.
     pub(crate) fn binding_waiters(&self, cluster: &str) -> Arc<Semaphore> {
-        let mut all = self
-            .binding_waiters
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, places| Arc::strong_count(places) > 1);
-        let places = all.entry(cluster.to_owned());
-        Arc::clone(places.or_insert_with(|| Arc::new(Semaphore::new(MAX_BINDING_WAITERS))))
+        self.binding_waiters.of(cluster)
     }
 
     pub(crate) fn traffic(&self) -> MutexGuard<'_, History> {
@@ -148,6 +163,30 @@ impl Broker {
 
     pub(crate) fn transaction(&self) -> Transaction<'_> {
         Transaction::begin(&self.store)
+    }
+}
+
+/// Runs `work` on a blocking thread, so that what it computes for the whole fleet delays no request. The API's thread still drives
+/// its timers and sockets. Dropping the result cancels it at its next `await`.
+pub(crate) async fn off_api_thread<T: Send + 'static>(
+    work: impl AsyncFnOnce() -> T + Send + 'static,
+) -> T {
+    let runtime = tokio::runtime::Handle::current();
+    let (_caller, dropped) = oneshot::channel::<()>();
+    let thread = tokio::task::spawn_blocking(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = dropped => None,
+                result = work() => Some(result),
+            }
+        })
+    });
+    match thread.await {
+        Ok(Some(result)) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        _ => std::future::pending().await,
     }
 }
 
@@ -170,5 +209,34 @@ impl<L: Clone + Ord> Counters<L> {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_off_the_api_thread_does_not_block_it_and_ends_with_its_caller() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
+        let (release, released) = std::sync::mpsc::channel();
+        let (start, started) = oneshot::channel();
+        let (is_running, ended) = oneshot::channel::<()>();
+        let work = off_api_thread(async move || {
+            let _is_running = is_running;
+            start.send(std::thread::current().id()).unwrap();
+            released.recv().unwrap();
+            std::future::pending::<()>().await;
+        });
+        runtime.block_on(async {
+            tokio::select! {
+                () = work => unreachable!("the work never finishes"),
+                thread = started => assert_ne!(thread.unwrap(), std::thread::current().id()),
+            }
+            release.send(()).unwrap();
+            ended.await.unwrap_err();
+        });
     }
 }

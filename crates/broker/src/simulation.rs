@@ -1,13 +1,16 @@
 //! A seeded simulation of a fleet on a virtual clock.
 //!
 //! The broker's own schedule, tasks, rollouts and reports run against a model of hosts and clusters. Between any two calls of a
-//! task, `events` may strike or another cluster's task may run. `rules` judges every effect by what is true in the `world`. When
-//! the faults stop, the fleet must converge, with an operator who does only what `fleet status` advises.
+//! task, `events` may strike or another cluster's task may run. `rules` judges every effect by what is true in the `world`, and
+//! the `ledger` accounts for every acknowledged write. When the faults stop, the fleet must converge, with an operator and
+//! tenants who only follow `advice`.
 //!
 //! That fleet has one broker. [`replication`] simulates several brokers, which elect a leader and copy its backups.
 
+mod advice;
 mod backend;
 mod events;
+mod ledger;
 mod provisioner;
 pub mod replication;
 mod rules;
@@ -114,17 +117,13 @@ impl Simulation {
         let at = policy.at(world.controls, world.now());
         let mut tasks = Vec::new();
         for cluster in world.records.values() {
-            let lanes = || {
-                world
-                    .jobs
-                    .iter()
-                    .filter(|it| it.key == cluster.name)
-                    .map(|it| it.task.lane())
-            };
-            let is_backing_up = lanes().any(|it| it == Lane::Backups);
-            let next = schedule::next(cluster, is_backing_up, &at)
-                .filter(|_| lanes().all(|it| it == Lane::Backups));
-            let backup = schedule::next_backup(cluster, &at).filter(|_| !is_backing_up);
+            let [main, backing_up] = [false, true].map(|is_backup| {
+                let own = world.jobs.iter().filter(|it| it.key == cluster.name);
+                own.map(|it| it.task)
+                    .find(|it| (it.lane() == Lane::Backups) == is_backup)
+            });
+            let next = schedule::next(cluster, backing_up, &at).filter(|_| main.is_none());
+            let backup = schedule::next_backup(cluster, main, &at).filter(|_| backing_up.is_none());
             tasks.extend(
                 next.into_iter()
                     .chain(backup)

@@ -4,9 +4,13 @@
 
 pub mod backups;
 pub(crate) mod database;
+pub mod disk;
 pub mod key;
 
 pub mod audit_files;
 pub mod mirror;
 pub mod sealed_order;
 pub(crate) mod view;
+
+pub(crate) mod manifest;
+pub mod replicas;

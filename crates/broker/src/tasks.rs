@@ -13,6 +13,7 @@ mod replace;
 mod rescue;
 mod rollout;
 mod session;
+mod superseded;
 mod volumes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -41,20 +42,21 @@ pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
                     && it.operation.is_in_progress()
                     && schedule::next_attempt(&it.operation, &at) <= at.now
             };
-            let binding = claim.take(|entry| Ok(Some(decode(entry)?).filter(is_due)));
+            let binding = claim.take(|entry, _| Ok(Some(decode(entry)?).filter(is_due)));
             binding.map(|it| binding::run(&claim, &it))
         }
         task => {
-            let is_due = |it: &Cluster| {
+            let is_due = |it: &Cluster, beside| {
                 let at = broker.view.situation();
                 let next = match task.lane() {
-                    schedule::Lane::Backups => schedule::next_backup(it, &at),
-                    _ => schedule::next(it, false, &at),
+                    schedule::Lane::Backups => schedule::next_backup(it, beside, &at),
+                    _ => schedule::next(it, beside, &at),
                 };
                 it.operation.id == job.operation
                     && next.is_some_and(|it| it.0 <= at.now && it.1 == task)
             };
-            let cluster = claim.take(|entry| Ok(Some(decode(entry)?).filter(is_due)));
+            let cluster = claim
+                .take(|entry, beside| Ok(Some(decode(entry)?).filter(|it| is_due(it, beside))));
             cluster.map(|cluster| run_on(&claim, job, cluster))
         }
     };
@@ -70,6 +72,10 @@ pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
                 kind: FailureKind::Declined | FailureKind::Outage,
                 ..
             }) => "deferred",
+            Err(error) if error.lock_holder().is_some() => {
+                tracing::info!(task, record, %error, "a task has found a host locked");
+                "deferred"
+            }
             Err(error) => {
                 tracing::warn!(task, record, %error, "a task failed");
                 "failed"

@@ -3,27 +3,37 @@
 //! Data is deleted only because it has expired, because a verified copy exists, or because its owner said so. A failed read is
 //! none of these, so [`Reason`] cannot express it. Every function that destroys data takes a [`Deletion`], which only
 //! [`Deletion::decide`] creates, after it has checked that the reason applies to that kind of data and has logged it.
+//! A [`Deletion`] names its target and is consumed by its use, so the log has one entry for each thing that was deleted.
 
 #![forbid(unsafe_code)]
 
+mod watch;
+
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::{fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::watch::{DeletionWatch, Extent};
+
 static FALLBACK_LOG: OnceLock<fn(&str)> = OnceLock::new();
 
-/// The permission to delete one thing.
+/// The permission to delete one target, once.
 #[derive(Debug)]
 #[must_use]
-pub struct Deletion(());
+pub struct Deletion {
+    target: OsString,
+}
 
 /// The kinds of data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asset {
-    /// A volume's image or directory that pods have used.
+    /// A volume's image or directory that pods have used. It never expires.
     VolumeData,
+    /// A static volume's directory that a restore has replaced.
+    ReplacedDirectory,
     /// A copy of a volume that no pod has used.
     StagedCopy,
     /// A Btrfs snapshot on a worker, on which an incremental backup or move builds.
@@ -88,15 +98,18 @@ pub enum Request {
     RestoreWithoutUndo,
     /// The deletion of these backups.
     DeleteBackups,
+    /// The reset of the host that has the data.
+    ResetHost,
 }
 
 impl Deletion {
-    /// Permits and logs the deletion of the asset with this name.
+    /// Permits and logs the deletion of `target`: a path, or the name of something that another program deletes.
     ///
     /// # Errors
     /// If the reason does not apply to that kind of asset.
-    pub fn decide(asset: Asset, name: impl fmt::Display, reason: Reason) -> io::Result<Self> {
-        let name = name.to_string().escape_debug().to_string();
+    pub fn decide(asset: Asset, target: impl AsRef<OsStr>, reason: Reason) -> io::Result<Self> {
+        let target = target.as_ref().to_owned();
+        let name = target.to_string_lossy().escape_debug().to_string();
         if !asset.may_be_deleted_for(reason) {
             return Err(io::Error::other(format!(
                 "the {asset} {name} may not be deleted only because {reason}: report this bug"
@@ -107,23 +120,46 @@ impl Deletion {
         } else if let Some(log) = FALLBACK_LOG.get() {
             log(&format!("deleting the {asset} {name}, because {reason}"));
         }
-        Ok(Self(()))
+        watch::announce(target.as_ref(), Extent::Whole);
+        Ok(Self { target })
     }
 
-    /// Deletes a file, if it exists.
+    /// Tells each [`DeletionWatch`] that another program is about to delete the target's files from this directory.
+    pub fn within(self, directory: impl AsRef<Path>) -> Self {
+        watch::announce(directory.as_ref(), Extent::Partial);
+        self
+    }
+
+    /// Deletes the target, which is a file, if it exists.
     ///
     /// # Errors
     /// The file system's error.
-    pub fn remove_file(&self, file: impl AsRef<Path>) -> io::Result<()> {
-        unless_missing(fs::remove_file(file))
+    pub fn remove_file(self) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.target))
     }
 
-    /// Deletes a directory with its content, if it exists.
+    /// Deletes the target, which is a directory, with its content, if it exists.
     ///
     /// # Errors
     /// The file system's error.
-    pub fn remove_directory(&self, directory: impl AsRef<Path>) -> io::Result<()> {
-        unless_missing(fs::remove_dir_all(directory))
+    #[expect(clippy::disallowed_methods, reason = "the deletion has been decided")]
+    pub fn remove_directory(self) -> io::Result<()> {
+        unless_missing(fs::remove_dir_all(self.target))
+    }
+
+    /// Uses up the permission, before the caller has another program delete `target`.
+    ///
+    /// # Errors
+    /// If the permission is for another target.
+    pub fn consume(self, target: impl AsRef<OsStr>) -> io::Result<()> {
+        let target = target.as_ref();
+        match target == self.target {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "{target:?} may not be deleted with the permission for {:?}: report this bug",
+                self.target
+            ))),
+        }
     }
 }
 
@@ -139,20 +175,21 @@ impl Asset {
         match self {
             Self::VolumeData => matches!(
                 reason,
-                Expired(Retention)
-                    | VerifiedCopy(CopyLocation::MovedVolume | CopyLocation::UndoPoint)
-                    | OwnerRequest(Request::DeleteClaim | Request::RestoreWithoutUndo)
+                VerifiedCopy(CopyLocation::MovedVolume | CopyLocation::UndoPoint)
+                    | OwnerRequest(
+                        Request::DeleteClaim | Request::RestoreWithoutUndo | Request::ResetHost
+                    )
             ),
             Self::StagedCopy | Self::WorkerSnapshot => {
                 matches!(
                     reason,
-                    Expired(Unreferenced) | VerifiedCopy(CopyLocation::Original)
+                    Expired(Retention | Unreferenced) | VerifiedCopy(CopyLocation::Original)
                 ) || Self::VolumeData.may_be_deleted_for(reason)
             }
             Self::RestorePoint | Self::BackupFile => {
                 matches!(reason, Expired(Retention | Quota | Unreferenced))
             }
-            Self::UndoPoint => reason == Expired(Retention),
+            Self::UndoPoint | Self::ReplacedDirectory => reason == Expired(Retention),
             Self::NamedPoint => reason == OwnerRequest(Request::DeleteBackups),
             Self::RepositorySnapshots | Self::Repository => matches!(
                 reason,
@@ -166,6 +203,7 @@ impl fmt::Display for Asset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::VolumeData => "volume data",
+            Self::ReplacedDirectory => "replaced directory",
             Self::StagedCopy => "staged copy",
             Self::WorkerSnapshot => "Btrfs snapshot",
             Self::RestorePoint => "restore point",
@@ -192,6 +230,7 @@ impl fmt::Display for Reason {
                 "a restore without undo was requested"
             }
             Self::OwnerRequest(Request::DeleteBackups) => "the owner has requested it",
+            Self::OwnerRequest(Request::ResetHost) => "the host is being reset",
         })
     }
 }
@@ -210,12 +249,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_permitted_deletion_is_logged_and_a_name_stays_on_its_line() {
+    fn only_a_permitted_deletion_is_logged_on_one_line_and_only_its_target_is_deleted() {
         static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
         set_fallback_log(|line| LINES.lock().unwrap().push(line.to_owned()));
         let quota = Reason::Expired(Expiry::Quota);
         for (asset, reason) in [
             (Asset::VolumeData, quota),
+            (Asset::VolumeData, Reason::Expired(Expiry::Retention)),
             (
                 Asset::VolumeData,
                 Reason::VerifiedCopy(CopyLocation::Original),
@@ -231,5 +271,9 @@ mod tests {
             *LINES.lock().unwrap(),
             [r"deleting the restore point a\nb, because newer backups need the quota"]
         );
+
+        let decide = || Deletion::decide(Asset::RestorePoint, "a", quota).unwrap();
+        assert!(decide().consume("a").is_ok());
+        assert!(decide().consume("b").is_err());
     }
 }

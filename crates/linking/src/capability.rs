@@ -22,6 +22,8 @@ pub enum Capability {
     Platform,
     /// The storage controller keeps volumes with snapshots, and the provisioner takes restore points.
     VolumeSnapshots,
+    /// The storage controller enforces the backup quota, and the agent unmounts volumes at a shutdown.
+    VolumeQuota,
     /// The agent filters an API server's outgoing connections.
     EgressProxy,
     /// The broker has the setting `generation`.
@@ -50,6 +52,10 @@ pub enum Capability {
     BrokerTokens,
     /// The broker knows its hosts' zones, has the OpenStack provider, and accepts plans with five masters and 100 workers.
     HostZones,
+    /// The broker adopts clusters on the hosts of any provider.
+    ProviderAdoption,
+    /// The provisioner sends a copy of a master's scheduled backups, and the agent stores it.
+    BackupCopies,
 }
 
 impl Capability {
@@ -64,6 +70,7 @@ impl Capability {
             Self::Oidc => "oidc",
             Self::Platform => "platform",
             Self::VolumeSnapshots => "volume-snapshots",
+            Self::VolumeQuota => "volume-quota",
             Self::EgressProxy => "egress-proxy",
             Self::Generation => "generation",
             Self::Unbind => "unbind",
@@ -78,6 +85,8 @@ impl Capability {
             Self::NameServer => "name-server",
             Self::BrokerTokens => "tokens",
             Self::HostZones => "host-zones",
+            Self::ProviderAdoption => "provider-adoption",
+            Self::BackupCopies => "backup-copies",
         }
     }
 }

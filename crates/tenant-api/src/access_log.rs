@@ -29,7 +29,7 @@ pub struct LoggedRequest {
     pub method: String,
     /// The host name.
     pub host: String,
-    /// The path and the query. Requests to the Kubernetes API are shown without their query.
+    /// The path and the query. Viewers get no query, and nobody gets that of a request to the Kubernetes API.
     pub path: String,
     /// The status of the response; 499 or 0 if the client left before there was one.
     pub status: u16,

@@ -23,6 +23,9 @@ pub struct RestorePoint {
     /// Whether it has the data that a restore replaced. Only its exact time selects it.
     #[serde(default)]
     pub undo: bool,
+    /// When a restore to an earlier point replaced this data. Only its name, or a time before that restore, selects it.
+    #[serde(default)]
+    pub superseded: Option<String>,
     /// Whether the last check could not read it. Only its exact time or its name selects it.
     #[serde(default)]
     pub unreadable: bool,
@@ -37,7 +40,7 @@ pub struct RestorePoint {
 /// Which of a claim's restore points a restore uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PointSelector {
-    /// The newest one.
+    /// The newest one that no restore has superseded.
     Newest,
     /// The newest one at or before this date or time in UTC. A minute, an hour or a date stands for its first second.
     At(String),
@@ -52,7 +55,9 @@ impl RestorePoint {
         let names = self.names.iter().map(|name| format!("named {name}"));
         let undo = self.undo.then(|| "undo point".to_owned());
         let unreadable = self.unreadable.then(|| "unreadable".to_owned());
-        Vec::from_iter(names.chain(undo).chain(unreadable)).join(", ")
+        let superseded = self.superseded.iter();
+        let superseded = superseded.map(|time| format!("superseded by the restore at {time}"));
+        Vec::from_iter(names.chain(undo).chain(superseded).chain(unreadable)).join(", ")
     }
 }
 
@@ -66,8 +71,12 @@ impl PointSelector {
             let is_ordinary = !point.undo && !point.unreadable;
             self.identifies(point)
                 || match self {
-                    Self::Newest => is_ordinary,
-                    Self::At(time) => is_ordinary && point.time <= first_second(time),
+                    Self::Newest => is_ordinary && point.superseded.is_none(),
+                    Self::At(time) => {
+                        let time = first_second(time);
+                        let was_current = point.superseded.as_ref().is_none_or(|it| time < *it);
+                        is_ordinary && point.time <= time && was_current
+                    }
                     Self::Named(_) => false,
                 }
         };
@@ -98,11 +107,22 @@ impl PointSelector {
     }
 }
 
+/// A time in UTC as a status prints it, or as RFC 3339 writes it, in the latter form and without its zone.
+#[must_use]
+pub fn without_zone(time: &str) -> String {
+    let time = time.trim_end_matches(" UTC").trim_end_matches('Z');
+    time.replace(' ', "T")
+}
+
 /// Checks a time for [`PointSelector::At`].
 ///
 /// # Errors
 /// The advice, if it is not a date or a time in UTC.
 pub fn parse_point_time(text: &str) -> Result<String, &'static str> {
+    let text = match without_zone(text) {
+        second if second.len() == EARLIEST.len() - 1 && text.ends_with('Z') => second + "Z",
+        time => time,
+    };
     let form = text.replace(|it: char| it.is_ascii_digit(), "0");
     let fields = text.trim_end_matches('Z').split(['-', 'T', ':']).skip(1);
     let mut limits = fields.zip([1..=12_u8, 1..=31, 0..=23, 0..=59, 0..=59]);
@@ -110,8 +130,14 @@ pub fn parse_point_time(text: &str) -> Result<String, &'static str> {
         && EARLIEST.starts_with(&form)
         && limits.all(|(field, range)| field.parse().is_ok_and(|number| range.contains(&number)));
     is_valid
-        .then(|| text.to_owned())
+        .then_some(text)
         .ok_or("must be a date or a time in UTC, such as 2026-12-24 or 2026-12-24T10:15")
+}
+
+/// Whether this is a PersistentVolume's name, under which a volume without a claim is listed.
+#[must_use]
+pub fn is_unclaimed_volume(name: &str) -> bool {
+    !name.contains('/') && (name.starts_with("pvc-") || name.starts_with("restored-"))
 }
 
 /// Checks a name for [`PointSelector::Named`].
@@ -181,6 +207,35 @@ mod tests {
                 assert_eq!(selector.select(&points), Some(&points[0]), "{selector:?}");
             }
             assert_eq!(at("24T10:15:00Z").select(&points), Some(&points[1]));
+        }
+    }
+
+    #[test]
+    fn a_superseded_point_is_selected_only_for_a_time_at_which_the_claim_had_its_data() {
+        let replaced = RestorePoint {
+            superseded: Some("2026-12-24T10:52:00Z".to_owned()),
+            ..point("24T10:50:00")
+        };
+        let points = [point("24T10:38:00"), replaced];
+        for (selector, index) in [
+            (PointSelector::Newest, 0),
+            (at("25"), 0),
+            (at("24T10:51"), 1),
+            (at("24T10:50:00"), 1),
+        ] {
+            assert_eq!(
+                selector.select(&points),
+                Some(&points[index]),
+                "{selector:?}"
+            );
+        }
+        assert!(points[1].note().starts_with("superseded by the restore at"));
+    }
+
+    #[test]
+    fn a_time_is_read_as_a_status_prints_it() {
+        for time in ["24 10:15", "24 10:15 UTC", "24T10:15Z"] {
+            assert_eq!(at(time), at("24T10:15"));
         }
     }
 

@@ -52,6 +52,7 @@ impl Directory {
         })
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it holds only runtime state")]
     pub(crate) fn teardown(&self) -> Result<()> {
         let _lock = Lock::take(&self.0)?;
         PodTable::open(Ownership::Never)?.remove()?;

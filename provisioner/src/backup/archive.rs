@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{BufReader, Read, Write};
 use std::path::Path;
 
-use age::{Decryptor, Encryptor, IdentityFile, Recipient};
+use age::{Decryptor, Encryptor, IdentityFile, NoCallbacks, Recipient};
 use agent::component::Shared;
 use agent::layout;
 use anyhow::{Context as _, Result, bail};
@@ -26,8 +26,10 @@ use crate::model::input::read_as;
 
 /// The one that this program writes. A later one may add fields and files.
 pub(super) const FORMAT: u32 = 1;
-/// Longest file beside the snapshot.
+/// Longest file beside the snapshot and the list of volumes.
 const MOST_TEXT: u64 = 16 << 20;
+/// A volume takes up to 30 KB of that list, and a cluster has up to 21,000.
+const MAX_VOLUME_LIST_BYTES: u64 = 1 << 30;
 /// How a key from `age-keygen` without `-pq` starts.
 const CLASSIC_KEY: &str = "AGE-SECRET-KEY-1";
 const MANIFEST: &str = "backup.json";
@@ -95,7 +97,18 @@ pub(crate) fn write(
 ) -> Result<()> {
     let recipients = recipients.iter().map(|it| &**it as &dyn Recipient);
     let encryptor = Encryptor::with_recipients(recipients)?;
-    let mut tar = Builder::new(encryptor.wrap_output(output)?);
+    let mut output = encryptor.wrap_output(output)?;
+    write_unencrypted(&mut output, backup, snapshot)?;
+    Ok(output.finish()?.flush()?)
+}
+
+/// Writes only the tar archive, for a repository that encrypts it.
+pub(super) fn write_unencrypted(
+    output: impl Write,
+    backup: &Backup,
+    snapshot: impl Read,
+) -> Result<()> {
+    let mut tar = Builder::new(output);
     let manifest = serde_json::to_string_pretty(&backup.manifest)? + "\n";
     let mut texts = vec![
         (MANIFEST.to_owned(), manifest.as_str()),
@@ -105,7 +118,7 @@ pub(crate) fn write(
     let volumes = backup
         .volumes
         .as_ref()
-        .map(serde_json::to_string_pretty)
+        .map(serde_json::to_string)
         .transpose()?
         .map(Zeroizing::new);
     texts.extend(volumes.iter().map(|it| (VOLUMES.to_owned(), it.as_str())));
@@ -122,8 +135,7 @@ pub(crate) fn write(
     if counted.left > 0 {
         bail!("the snapshot is {} bytes too short", counted.left);
     }
-    tar.into_inner()?.finish()?.flush()?;
-    Ok(())
+    Ok(tar.finish()?)
 }
 
 fn header(bytes: u64) -> Header {
@@ -156,11 +168,15 @@ pub(crate) fn read<T>(
     identity: &Path,
     then: impl FnOnce(&Backup, &mut dyn Read) -> Result<T>,
 ) -> Result<T> {
-    within(decrypt(file, identity)?, then).with_context(|| file.display().to_string())
+    read_unencrypted(decrypt(file, identity)?, then).with_context(|| file.display().to_string())
 }
 
-pub(super) fn decrypt(file: &Path, identity: &Path) -> Result<impl Read + use<>> {
-    let name = || file.display().to_string();
+/// The public keys of the private keys in a file.
+pub(crate) fn recipients_of(identity: &Path) -> Result<Vec<Box<dyn Recipient + Send>>> {
+    Ok(identity_file(identity)?.to_recipients()?)
+}
+
+fn identity_file(identity: &Path) -> Result<IdentityFile<NoCallbacks>> {
     let text = read_as(identity, |text, _| Ok(Zeroizing::new(text.to_owned())))?;
     let text = text.trim_start_matches('\u{feff}');
     if let Some(index) = text.lines().position(|it| it.starts_with(CLASSIC_KEY)) {
@@ -171,8 +187,12 @@ pub(super) fn decrypt(file: &Path, identity: &Path) -> Result<impl Read + use<>>
             index + 1
         );
     }
-    let identities = IdentityFile::from_buffer(text.as_bytes())
-        .with_context(|| identity.display().to_string())?
+    IdentityFile::from_buffer(text.as_bytes()).with_context(|| identity.display().to_string())
+}
+
+pub(super) fn decrypt(file: &Path, identity: &Path) -> Result<impl Read + use<>> {
+    let name = || file.display().to_string();
+    let identities = identity_file(identity)?
         .into_identities()
         .with_context(|| format!("{} contains no usable age identity", identity.display()))?;
     let input = BufReader::new(File::open(file).with_context(name)?);
@@ -184,7 +204,8 @@ pub(super) fn decrypt(file: &Path, identity: &Path) -> Result<impl Read + use<>>
         .with_context(|| format!("{} cannot be decrypted with {}", name(), identity.display()))
 }
 
-fn within<T>(
+/// As [`read`], for the tar archive alone.
+pub(crate) fn read_unencrypted<T>(
     plain: impl Read,
     then: impl FnOnce(&Backup, &mut dyn Read) -> Result<T>,
 ) -> Result<T> {
@@ -195,7 +216,11 @@ fn within<T>(
         let name = entry.path()?.to_string_lossy().into_owned();
         if name != SNAPSHOT {
             let mut text = Zeroizing::new(String::new());
-            (&mut entry).take(MOST_TEXT).read_to_string(&mut text)?;
+            let limit = match name == VOLUMES {
+                true => MAX_VOLUME_LIST_BYTES,
+                false => MOST_TEXT,
+            };
+            (&mut entry).take(limit).read_to_string(&mut text)?;
             texts.insert(name, text);
             continue;
         }
@@ -333,6 +358,20 @@ mod tests {
             fs::write(&file, damaged).unwrap();
             read(&file, &identity, sum).unwrap_err();
         }
+    }
+
+    #[test]
+    fn a_list_of_volumes_may_be_longer_than_the_other_files() {
+        let mut volumes = VolumeBackup::unused(String::new().into());
+        volumes.catalog.repository = "r".repeat(MOST_TEXT as usize);
+        let backup = Backup {
+            volumes: Some(volumes),
+            ..backup(b"")
+        };
+        let mut archive = Vec::new();
+        write_unencrypted(&mut archive, &backup, &b""[..]).unwrap();
+        let has_volumes = read_unencrypted(&archive[..], |found, _| Ok(found.volumes.is_some()));
+        assert!(has_volumes.unwrap());
     }
 
     #[test]

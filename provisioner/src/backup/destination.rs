@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder};
 use std::io::{self, Seek as _, Write};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -74,29 +74,31 @@ pub(crate) fn program<T>(
 }
 
 /// Names tell their age. The new one stays also where a wrong clock has dated others later.
-fn forget_old(folder: &Path, cluster: &str, new: &Path) -> io::Result<()> {
-    let mut others = Vec::new();
-    for entry in fs::read_dir(folder)? {
+/// The cluster's backups in a directory that [`folder`] has written, oldest first.
+pub(crate) fn list(directory: &Path, cluster: &str) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|it| it.to_str());
-        if path != new && name.is_some_and(|it| is_of(cluster, it)) {
-            others.push(path);
+        if name.is_some_and(|it| is_of(cluster, it)) {
+            files.push(path);
         }
     }
-    others.sort();
+    files.sort();
+    Ok(files)
+}
+
+fn forget_old(folder: &Path, cluster: &str, new: &Path) -> io::Result<()> {
+    let mut others = list(folder, cluster)?;
+    others.retain(|it| it != new);
     let mut old = others.iter().rev().skip(KEPT - 1);
     old.try_for_each(|file| {
-        Deletion::decide(
-            Asset::BackupFile,
-            file.display(),
-            Reason::Expired(Expiry::Retention),
-        )?
-        .remove_file(file)
+        Deletion::decide(Asset::BackupFile, file, Reason::Expired(Expiry::Retention))?.remove_file()
     })
 }
 
 /// Whether [`folder`] gives such a name to this cluster's backups. Those of `acme-2` begin as those of `acme` do.
-fn is_of(cluster: &str, name: &str) -> bool {
+pub(super) fn is_of(cluster: &str, name: &str) -> bool {
     let form = |text: &str| text.replace(|it: char| it.is_ascii_digit(), "0");
     name.strip_prefix(cluster)
         .and_then(|it| it.strip_prefix('-')?.strip_suffix(".backup"))

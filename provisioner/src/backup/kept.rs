@@ -53,9 +53,8 @@ pub(crate) fn keep(site: &Site<'_>, master: &str) -> Result<()> {
     site.run(master, &["rm", "-f", &new], "")?;
     let (manifest, keys) = save(site, master, &new)?;
     let description = serde_json::to_string(&Description::new(manifest, keys))?;
-    let name = format!("{master}:{SNAPSHOT} of any earlier change");
-    let _replacement =
-        Deletion::decide(Asset::BackupFile, name, Reason::Expired(Expiry::Retention))?;
+    let old = format!("{master}:{SNAPSHOT} of any earlier change");
+    Deletion::decide(Asset::BackupFile, &old, Reason::Expired(Expiry::Retention))?.consume(&old)?;
     // The old description must never describe the new snapshot.
     site.run(master, &["rm", "-f", DESCRIPTION], "")?;
     site.run(master, &["mv", &new, SNAPSHOT], "")?;

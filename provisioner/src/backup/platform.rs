@@ -1,6 +1,7 @@
 //! A backup of the platform: one line of JSON and a tar archive of a broker's host, encrypted together by age.
 
 pub(crate) mod offsite;
+pub(crate) mod recovery_file;
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -75,8 +76,12 @@ pub(crate) fn write(
 
 /// A file's header, and the archive after it.
 fn open(file: &Path, identity: &Path) -> Result<(Header, impl Read + use<>)> {
+    read_header(file, decrypt(file, identity)?)
+}
+
+fn read_header<R: Read>(file: &Path, plaintext: R) -> Result<(Header, BufReader<R>)> {
     let (name, mut line) = (file.display(), Vec::new());
-    let mut input = BufReader::new(decrypt(file, identity)?);
+    let mut input = BufReader::new(plaintext);
     input
         .by_ref()
         .take(MAX_HEADER_BYTES)
@@ -233,6 +238,7 @@ pub(crate) fn pack(
         FROZEN.to_owned(),
         format!("{BACKUPS}/{INCOMING}"),
         format!("{BACKUPS}/{ID_FILE}"),
+        format!("{BACKUPS}/{}", broker::storage::replicas::STATE),
     ];
     let mut arguments = vec!["--exclude=*/broker/broker.*".to_owned()];
     arguments.extend(

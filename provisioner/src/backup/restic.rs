@@ -4,8 +4,8 @@ mod snapshots;
 
 use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{self, PathBuf};
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
+use std::path::{self, Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
@@ -218,6 +218,24 @@ impl Restic {
         }
         Ok(command)
     }
+}
+
+/// Fails unless a repository's keys authenticate a file as its `config`.
+pub(crate) fn authenticate_config(
+    repository: &Path,
+    file: &Path,
+    password: Zeroizing<String>,
+    bundle: &Bundle,
+) -> Result<()> {
+    let trial = TempDir::with_prefix("gatehouse-")?;
+    symlink(
+        path::absolute(repository.join("keys"))?,
+        trial.path().join("keys"),
+    )?;
+    std::fs::copy(file, trial.path().join("config"))?;
+    let cancel = CancelToken::default();
+    let restic = Restic::at(trial.path().into(), None, password, Some(bundle), &cancel)?;
+    restic.run(&["--no-lock", "cat", "config"]).map(drop)
 }
 
 /// A scratch directory, and the binary.

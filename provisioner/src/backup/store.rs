@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use deletion::{Asset, Deletion, Expiry, Reason};
 use serde::{Deserialize, Serialize};
 
-use crate::model::catalog::Entry;
+use crate::model::catalog::{Content, Entry};
 
 /// An interrupted creation can leave a generation unusable, so the next one in use may be this many numbers higher.
 pub(super) const MAX_GENERATION_STEP: u32 = 3;
@@ -34,7 +34,7 @@ pub(crate) trait SnapshotStore {
     /// Checks its structure, and reads a part of its data.
     fn check(&self, part: Option<DataPart>) -> Result<()>;
 
-    /// The bytes that these snapshots take together.
+    /// The bytes that these snapshots take together. Of very many, shared data may count more than once.
     fn size(&self, snapshots: &BTreeSet<&str>) -> Result<u64>;
 
     /// The size of a local repository's data files, which is much cheaper to read than [`Self::size`].
@@ -61,11 +61,20 @@ pub(crate) trait SnapshotStore {
         &self,
         obsolete: &BTreeSet<String>,
         remaining: usize,
-        deletion: &Deletion,
+        deletion: Deletion,
     ) -> Result<()>;
 
     /// Deletes all its data, if it exists.
-    fn destroy(&self, deletion: &Deletion) -> Result<()>;
+    fn destroy(&self, deletion: Deletion) -> Result<()>;
+}
+
+/// The target of the [`Deletion`] of these snapshots.
+pub(super) fn snapshots_name(snapshots: &BTreeSet<String>, location: &str) -> String {
+    let names = match snapshots.is_empty() {
+        true => "of an unfinished backup".to_owned(),
+        false => Vec::from_iter(snapshots.iter().map(|id| format!("{id:.8}"))).join(", "),
+    };
+    format!("{names} in {location}")
 }
 
 /// restic's summary of a new snapshot.
@@ -171,13 +180,9 @@ impl dyn SnapshotStore + '_ {
         remaining: usize,
         expiry: Expiry,
     ) -> Result<()> {
-        let names = match obsolete.is_empty() {
-            true => "of an unfinished backup".to_owned(),
-            false => Vec::from_iter(obsolete.iter().map(|id| format!("{id:.8}"))).join(", "),
-        };
-        let name = format!("{names} in {}", self.location());
+        let name = snapshots_name(obsolete, &self.location());
         let deletion = Deletion::decide(Asset::RepositorySnapshots, name, Reason::Expired(expiry))?;
-        self.prune(obsolete, remaining, &deletion)
+        self.prune(obsolete, remaining, deletion.within(self.location()))
     }
 
     /// Checks that the snapshots of these entries are listed.
@@ -209,11 +214,11 @@ impl dyn SnapshotStore + '_ {
 
     pub(super) fn verify_part(
         &self,
-        entry: &Entry,
+        content: &dyn Content,
         (snapshot, digest): (&str, &str),
     ) -> Result<()> {
         let mut hasher = blake3::Hasher::new();
-        self.read_part(entry, snapshot, &mut |input| {
+        self.read_part(content, snapshot, &mut |input| {
             Ok(hasher.update_reader(input).map(drop)?)
         })?;
         ensure!(
@@ -223,15 +228,15 @@ impl dyn SnapshotStore + '_ {
         Ok(())
     }
 
-    /// Reads one of an entry's snapshots from the generation that has it.
+    /// Reads one of the content's snapshots from the generation that has it.
     pub(super) fn read_part(
         &self,
-        entry: &Entry,
+        content: &dyn Content,
         snapshot: &str,
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
     ) -> Result<()> {
-        self.generation(entry.generation)
-            .read(snapshot, !entry.links.is_empty(), consume)
+        self.generation(content.generation())
+            .read(snapshot, content.is_stream(), consume)
     }
 }
 

@@ -46,35 +46,110 @@ pub(crate) fn take(
     output: impl Write,
     volumes: impl FnOnce(&str) -> Result<Option<VolumeBackup>>,
 ) -> Result<Manifest> {
-    // Of its own: a timer may take one at the same moment.
-    let snapshot = format!("{FOLDER}/snapshot-{}.db", rfc3339(SystemTime::now()));
-    let (master, (manifest, keys)) = on_some_master(site, |master| save(site, master, &snapshot))?;
-    let sent = volumes(&master).and_then(|volumes| {
-        let backup = Backup {
-            manifest,
-            cluster,
-            keys,
-            volumes,
-        };
-        send(site, &master, &snapshot, &backup, recipients, output).map(|()| backup.manifest)
-    });
-    let removed = site.run(&master, &["rm", "-f", &snapshot], "");
-    sent.and_then(|manifest| removed.map(|_| manifest))
+    let mut saved = SavedSnapshot::new(site)?;
+    saved.backup.cluster = cluster;
+    saved.backup.volumes = volumes(saved.file.master)?;
+    let SavedSnapshot { file, backup } = saved;
+    send(site, file.master, &file.path, &backup, recipients, output)?;
+    Ok(backup.manifest)
 }
 
-/// What the first master gives that can; which.
-fn on_some_master<T>(site: &Site<'_>, action: impl Fn(&str) -> Result<T>) -> Result<(String, T)> {
-    let mut reasons = Vec::new();
-    for master in site.masters() {
-        match action(master) {
-            Ok(value) => return Ok((master.to_owned(), value)),
-            Err(error) => reasons.push(format!("{error:#}")),
+/// A snapshot on a master, with the keys of its moment.
+pub(super) struct SavedSnapshot<'a> {
+    file: SnapshotFile<'a>,
+    backup: Backup,
+}
+
+/// It is deleted on drop.
+struct SnapshotFile<'a> {
+    site: &'a Site<'a>,
+    master: &'a str,
+    path: String,
+}
+
+impl<'a> SavedSnapshot<'a> {
+    /// Has the first master that can save one.
+    pub(super) fn new(site: &'a Site<'a>) -> Result<Self> {
+        let mut reasons = Vec::new();
+        for master in site.masters() {
+            // Of its own: a timer may take one at the same moment.
+            let path = format!("{FOLDER}/snapshot-{}.db", rfc3339(SystemTime::now()));
+            let file = SnapshotFile { site, master, path };
+            match save(site, master, &file.path) {
+                Ok((manifest, keys)) => {
+                    let backup = Backup {
+                        manifest,
+                        cluster: String::new(),
+                        keys,
+                        volumes: None,
+                    };
+                    return Ok(Self { file, backup });
+                }
+                Err(_) if site.host(master).is_err() => {
+                    reasons.push(format!("{master} is unreachable"));
+                }
+                Err(error) => reasons.push(format!("{error:#}")),
+            }
         }
+        bail!(
+            "cannot take an etcd snapshot on any master:\n  {}",
+            reasons.join("\n  ")
+        )
     }
-    bail!(
-        "cannot take an etcd snapshot on any master:\n  {}",
-        reasons.join("\n  ")
-    )
+
+    pub(super) fn manifest(&self) -> &Manifest {
+        &self.backup.manifest
+    }
+
+    /// Writes it as an archive without a cluster file, for a repository that encrypts it.
+    pub(super) fn send_unencrypted(&self, output: impl Write) -> Result<()> {
+        let SnapshotFile { site, master, path } = &self.file;
+        let pieces = Pieces::new(site, master, path, self.backup.manifest.bytes)?;
+        archive::write_unencrypted(output, &self.backup, pieces)
+    }
+}
+
+impl Drop for SnapshotFile<'_> {
+    fn drop(&mut self) {
+        // If this fails, a later snapshot removes it.
+        let _ = self.site.run(self.master, &["rm", "-f", &self.path], "");
+    }
+}
+
+/// A digest of the masters' keys and of the revisions of the cluster's objects.
+pub(super) fn fingerprint(site: &Site<'_>, master: &str) -> Result<String> {
+    let list = ["get", "/registry/", "--prefix", "--keys-only", "-w", "json"];
+    let mut hasher = hash_revisions(&site.etcd(master).run(&list)?)?;
+    for text in read_keys(site, master)?.values() {
+        hasher.update(text.as_bytes());
+    }
+    Ok(hasher.finalize().to_string())
+}
+
+/// Leaves out what changes in an idle cluster, and what its components write again after a restore. Pure.
+fn hash_revisions(listing: &str) -> Result<blake3::Hasher> {
+    #[derive(Deserialize)]
+    struct Listing {
+        kvs: Vec<Key>,
+    }
+    #[derive(Deserialize)]
+    struct Key {
+        key: String,
+        create_revision: i64,
+        mod_revision: i64,
+    }
+    let mut hasher = blake3::Hasher::new();
+    for it in serde_json::from_str::<Listing>(listing)?.kvs {
+        let key = STANDARD.decode(it.key)?;
+        let revision = match key.split(|byte| *byte == b'/').nth(2) {
+            Some(b"events" | b"leases" | b"masterleases") => continue,
+            // kubelet renews a Node's status every five minutes.
+            Some(b"minions") => it.create_revision,
+            _ => it.mod_revision,
+        };
+        hasher.update(&key).update(&revision.to_be_bytes());
+    }
+    Ok(hasher)
 }
 
 /// Has a master save one. Returns its manifest and the keys that were in use meanwhile.
@@ -151,14 +226,7 @@ pub(super) fn send(
     recipients: &[Box<dyn Recipient + Send>],
     output: impl Write,
 ) -> Result<()> {
-    check_size(site.spec.plan, backup.manifest.bytes)?;
-    let pieces = Pieces {
-        site,
-        master,
-        path: snapshot,
-        offset: 0,
-        piece: Cursor::default(),
-    };
+    let pieces = Pieces::new(site, master, snapshot, backup.manifest.bytes)?;
     archive::write(output, recipients, backup, pieces)
 }
 
@@ -182,7 +250,18 @@ struct Pieces<'a> {
     piece: Cursor<Vec<u8>>,
 }
 
-impl Pieces<'_> {
+impl<'a> Pieces<'a> {
+    fn new(site: &'a Site<'a>, master: &'a str, path: &'a str, bytes: u64) -> Result<Self> {
+        check_size(site.spec.plan, bytes)?;
+        Ok(Self {
+            site,
+            master,
+            path,
+            offset: 0,
+            piece: Cursor::default(),
+        })
+    }
+
     fn next(&mut self) -> Result<Vec<u8>> {
         self.site.environment.cancel.check()?;
         let piece = Request::Piece {
@@ -214,6 +293,24 @@ impl Read for Pieces<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_change_of_an_object_changes_the_fingerprint() {
+        let hash = |changed: &str| {
+            let key = |kind: &str| {
+                let key = STANDARD.encode(format!("/registry/{kind}/a"));
+                let revision = 2 + u8::from(kind == changed);
+                serde_json::json!({"key": key, "create_revision": 1, "mod_revision": revision})
+            };
+            let keys = ["events", "leases", "masterleases", "minions", "secrets"].map(key);
+            let listing = serde_json::json!({ "kvs": keys }).to_string();
+            hash_revisions(&listing).unwrap().finalize()
+        };
+        for kind in ["events", "leases", "masterleases", "minions"] {
+            assert_eq!(hash(kind), hash(""), "{kind}");
+        }
+        assert_ne!(hash("secrets"), hash(""));
+    }
 
     #[test]
     fn only_a_single_hosts_snapshot_is_limited() {

@@ -58,6 +58,17 @@ pub(crate) fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<(M
     Trial::default().run(file, identity, bundle)
 }
 
+/// A temporary directory for a snapshot.
+pub(crate) fn private_directory() -> io::Result<tempfile::TempDir> {
+    tempfile::Builder::new()
+        .prefix("gatehouse-backup-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(match std::env::var_os("TMPDIR") {
+            Some(chosen) => chosen,
+            None => off_memory("/tmp", "/var/tmp").into(),
+        })
+}
+
 /// Prefers `other` if `usual` is a tmpfs, as Debian 13's `/tmp` is: there the snapshot and its restored copy would take memory.
 fn off_memory<'a>(usual: &'a str, other: &'a str) -> &'a str {
     let is_tmpfs = statfs(usual).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC);
@@ -76,13 +87,7 @@ impl Trial {
     ) -> Result<(Manifest, Tally)> {
         let deadline = Instant::now() + TIMEOUT;
         // Everything in here is as secret as the backup.
-        let directory = tempfile::Builder::new()
-            .prefix("gatehouse-backup-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(match std::env::var_os("TMPDIR") {
-                Some(chosen) => chosen,
-                None => off_memory("/tmp", "/var/tmp").into(),
-            })?;
+        let directory = private_directory()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;

@@ -1,16 +1,22 @@
-//! Backs up the data of volumes. A volume counts once its new data has been read back. One that fails keeps its previous
+//! Backs up the data of volumes, and adds the cluster's objects to restore points. A volume counts once its new data has been read back. One that fails keeps its previous
 //! backup, as do the other volumes of its pods, and never holds up the rest.
 
 mod capture;
 mod chain;
+pub(crate) mod cluster_points;
 mod condition;
+mod final_point;
+mod holdings;
 mod index;
 pub(crate) mod names;
+mod objects;
 mod outcome;
 mod pass;
 pub(crate) mod points;
 mod quota;
+mod record;
 mod repository;
+pub(crate) mod restores;
 mod retention;
 #[cfg(feature = "test-util")]
 pub mod simulation;
@@ -20,8 +26,8 @@ mod workers;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use agent::storage::jobs::Job;
 use agent::storage::volume;
 use anyhow::{Context as _, Result, ensure};
 use zeroize::Zeroizing;
@@ -29,7 +35,7 @@ use zeroize::Zeroizing;
 use self::capture::Reader;
 use self::index::Index;
 pub use self::outcome::{VolumeFailure, VolumeOutcome, VolumesOutcome};
-use self::pass::Pass;
+use self::pass::{Pass, PassResult};
 use self::quota::Limit;
 pub use self::quota::SharedQuota;
 use self::repository::{Check, Repository};
@@ -39,7 +45,7 @@ use self::workers::{SiteWorkers, Workers as _};
 use super::restic::Restic;
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
-use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
+use crate::model::catalog::{Catalog, Source, VolumeBackup};
 use crate::model::kube;
 use crate::model::render::etcd::etcdctl;
 
@@ -66,6 +72,9 @@ pub struct VolumeOptions {
     pub is_only_snapshots: bool,
 }
 
+/// How long a run waits for another that has its directory. A volume's first backup can take that long.
+const TURN_TIMEOUT: Duration = Duration::from_hours(24);
+
 /// One backup of a cluster's volumes. It keeps their directory locked.
 pub(crate) struct Run<'a> {
     site: &'a Site<'a>,
@@ -75,6 +84,8 @@ pub(crate) struct Run<'a> {
     sources: Option<Vec<Source>>,
     repository: Option<Repository>,
     outcome: VolumesOutcome,
+    /// Why a restore point lacks the cluster's objects.
+    objects_failure: Option<VolumeFailure>,
 }
 
 impl<'a> Run<'a> {
@@ -91,23 +102,28 @@ impl<'a> Run<'a> {
             sources,
             repository: None,
             outcome: VolumesOutcome::default(),
+            objects_failure: None,
         }
     }
 
-    /// Backs up the volumes. Only a final backup fails for a volume, and only if it could be saved.
-    pub(crate) fn take(&mut self, master: &str) -> Result<Option<VolumeBackup>> {
+    /// Backs up the volumes. Only the final backup with a file fails for a volume, and only if it could be saved.
+    ///
+    /// `master` has the repository's password, unless the options do.
+    pub(crate) fn take(&mut self, master: Option<&str>) -> Result<Option<VolumeBackup>> {
         let site = self.site;
+        let directory = self.options.directory.clone();
+        let retention = directory.as_ref().map(|it| &it.1);
+        let is_point = retention == Some(&Retention::Point);
         let mut sources = self
             .sources
             .clone()
-            .unwrap_or_else(|| sources::on_workers(site));
-        let directory = self.options.directory.clone();
-        let is_point = directory
-            .as_ref()
-            .is_some_and(|it| it.1 == Retention::Point);
-        if sources.is_empty() && (is_point || directory.as_ref().is_none_or(|it| !it.0.exists())) {
-            // Later restore points need a backup file with their password.
-            let has_points = self.workers.is_scheduled && !is_point;
+            .unwrap_or_else(|| sources::on_workers(site, is_point && self.options.is_final));
+        // Later restore points need a backup file with their password, and with the name of a bucket's repository.
+        let is_for_points =
+            matches!(retention, Some(Retention::WithFile(_))) && !self.workers.is_scheduled;
+        let is_unused = directory.as_ref().is_none_or(|it| !it.0.exists());
+        if sources.is_empty() && is_unused && !is_point && !is_for_points {
+            let has_points = self.workers.is_scheduled;
             let password = has_points.then(|| self.password(master)).transpose()?;
             return Ok(password.map(VolumeBackup::unused));
         }
@@ -121,60 +137,39 @@ impl<'a> Run<'a> {
                 |it| format!("{it:#}"),
                 |_| "use --volume-directory".to_owned(),
             );
-            site.environment.notice(&format!(
-                "warning: the backup does not include the data of volumes: {cause}"
-            ));
+            if is_point || !sources.is_empty() {
+                site.environment.notice(&format!(
+                    "warning: the backup does not include the data of volumes: {cause}"
+                ));
+            }
+            if is_point && self.options.is_final {
+                self.fail_all(&sources, &VolumeFailure::Other(cause));
+            }
             return Ok(None);
         };
         let opened = bundle.and_then(|it| self.open(master, &directory, it.as_ref(), is_point));
+        let has_no_volumes = self.sources.as_ref().is_some_and(Vec::is_empty);
         let (mut backup, mut repository) = match opened {
-            Err(error) if !self.options.is_final => {
+            Err(error) if !self.options.is_final || has_no_volumes => {
                 site.environment.cancel.check()?;
                 let failure = VolumeFailure::from(error);
-                let outcome = |it| VolumeOutcome::new(it, None, Some(Err(failure.clone())));
-                self.outcome.volumes = sources.iter().map(outcome).collect();
+                self.fail_all(&sources, &failure);
+                self.objects_failure = is_point.then_some(failure);
                 let previous = self.options.previous.clone();
                 return Ok(previous.filter(|it| !it.catalog.repository.is_empty()));
             }
             opened => opened?,
         };
-        if let (None, Some(newest)) = (
-            &self.sources,
-            repository.records().find(|record| record.is_complete()),
-        ) {
-            sources::complete(&mut sources, &newest.catalog);
+        if let (None, Some(newest)) = (&self.sources, repository.newest_complete()) {
+            sources::complete(&mut sources, newest.load()?.into_catalog());
         }
-        if self.options.is_final {
-            // Whatever would make it fail shows while the pods still run.
-            self.pass(
-                &sources,
-                &directory,
-                Retention::Anchor,
-                false,
-                &mut repository,
-            )?;
-            let workers = BTreeSet::from_iter(
-                sources
-                    .iter()
-                    .map(|it| &it.node)
-                    .filter(|it| site.host(it).is_ok()),
-            );
-            workers
-                .into_iter()
-                .try_for_each(|it| site.storage(it, &Job::StopPods))?;
-        }
-        let retention = if is_point {
-            repository.index.next_point()
-        } else {
-            retention
+        let result = match is_point {
+            true => self.take_point(&sources, &directory, &mut repository)?,
+            false => self.take_for_file(&sources, &directory, retention, &mut repository)?,
         };
-        backup.catalog = self.pass(
-            &sources,
-            &directory,
-            retention,
-            self.options.is_final,
-            &mut repository,
-        )?;
+        backup.catalog = result.catalog;
+        self.outcome.volumes = result.outcomes;
+        self.objects_failure = result.objects_failure;
         self.outcome.was_repaired = repository.report_damage();
         repository.close()?;
         for warning in &repository.warnings {
@@ -186,20 +181,30 @@ impl<'a> Run<'a> {
             site.environment.notice(&format!("warning: {warning}"));
         }
         self.outcome.stored_bytes = Some(repository.stored);
-        let named = repository
-            .records()
-            .filter(|record| record.name().is_some());
-        self.outcome.needed_bytes = named
-            .flat_map(|record| &record.catalog.volumes)
-            .chain(&backup.catalog.volumes)
-            .map(Entry::stream_bytes)
-            .fold(0, u64::saturating_add)
-            .min(repository.stored);
+        self.outcome.needed_bytes = repository.needed_bytes()?;
         self.outcome
             .expired_files
             .clone_from(&repository.expired_files);
         self.repository = Some(repository);
         Ok(Some(backup))
+    }
+
+    /// As [`Run::finish`], for a restore point. It fails if it should have had nothing but the objects, and lacks them.
+    pub(crate) fn finish_point(mut self) -> Result<VolumesOutcome> {
+        if let Some(failure) = self.objects_failure.take() {
+            let message = format!("the restore point lacks the cluster's objects: {failure}");
+            ensure!(
+                self.options.is_final || !self.outcome.volumes.is_empty(),
+                message
+            );
+            tracing::warn!(
+                cluster = self.site.spec.name,
+                error = failure.to_string(),
+                "a restore point lacks the cluster's objects"
+            );
+            self.site.environment.notice(&format!("warning: {message}"));
+        }
+        Ok(self.finish())
     }
 
     /// Records the results in the PersistentVolumes, once the backup is written.
@@ -215,13 +220,14 @@ impl<'a> Run<'a> {
 
     fn open(
         &self,
-        master: &str,
+        master: Option<&str>,
         directory: &Path,
         bundle: Option<&Bundle>,
         is_point: bool,
     ) -> Result<(VolumeBackup, Repository)> {
         let site = self.site;
-        let index = Index::open(directory, self.workers.is_scheduled)
+        let turn = site.poll(&site.spec.name, "another backup to finish", TURN_TIMEOUT);
+        let index = Index::open_in_turn(directory, turn)
             .with_context(|| directory.display().to_string())?;
         let password = self.password(master)?;
         // Masters never get the bucket's credentials.
@@ -248,10 +254,10 @@ impl<'a> Run<'a> {
             directory: directory.to_owned(),
         };
         let check = match (is_point, index.next_point()) {
+            // It is the only copy from now on.
+            _ if self.options.is_final => Check::AllData,
             (true, Retention::Point) => Check::None,
             (true, _) => Check::Structure,
-            // It is the only copy from now on.
-            (false, _) if self.options.is_final => Check::AllData,
             (false, _) => Check::SomeData,
         };
         let restic = Restic::new(&backup, site.spec, bundle, &site.environment.cancel)?
@@ -274,11 +280,7 @@ impl<'a> Run<'a> {
             .directory
             .as_ref()
             .context("an undo point needs a directory")?;
-        let master = self
-            .site
-            .masters()
-            .next()
-            .context("the cluster has no master")?;
+        let master = self.site.masters().next();
         let (_, repository) = self.open(master, directory, self.site.bundle, true)?;
         Ok(UndoWriter::new(
             self.new_pass(directory, &repository)?,
@@ -290,29 +292,57 @@ impl<'a> Run<'a> {
         let local = repository.identity.s3.is_none().then_some(directory);
         let free = local.map(quota::free_space).transpose()?;
         let quota = self.site.spec.volume_backups.quota;
+        let limit = Limit::new(quota, self.options.shared_quota, repository.stored, free);
         Ok(Pass {
-            reader: Reader::new(&self.workers, quota, local),
-            limit: Limit::new(quota, self.options.shared_quota, repository.stored, free),
             is_only_snapshots: self.options.is_only_snapshots,
-            verifies_chains: false,
+            ..Pass::new(Reader::new(&self.workers, quota, local), limit)
         })
     }
 
-    fn pass(
-        &mut self,
+    fn take_point(
+        &self,
+        sources: &[Source],
+        directory: &Path,
+        repository: &mut Repository,
+    ) -> Result<PassResult> {
+        if self.options.is_final {
+            let new_pass = |repository: &Repository| self.new_pass(directory, repository);
+            return final_point::take(sources, self.site, repository, new_pass);
+        }
+        let mut pass = self.new_pass(directory, repository)?;
+        pass.objects = Some(self.site);
+        let retention = repository.index.next_point();
+        pass.run(sources, retention, repository, |_| false)
+    }
+
+    fn take_for_file(
+        &self,
         sources: &[Source],
         directory: &Path,
         retention: Retention,
-        is_stopped: bool,
         repository: &mut Repository,
-    ) -> Result<Catalog> {
-        let mut pass = self.new_pass(directory, repository)?;
-        pass.reader.is_stopped = is_stopped;
-        pass.reader.accepts_damage = self.options.is_final;
-        let is_required = |source: &Source| self.options.is_final && self.could_be_saved(source);
-        let (catalog, outcomes) = pass.run(sources, retention, repository, is_required)?;
-        self.outcome.volumes = outcomes;
-        Ok(catalog)
+    ) -> Result<PassResult> {
+        let is_final = self.options.is_final;
+        let mut run = |retention, is_stopped| {
+            let mut pass = self.new_pass(directory, repository)?;
+            pass.reader.is_stopped = is_stopped;
+            pass.reader.accepts_damage = is_final;
+            let is_required = |source: &Source| is_final && self.could_be_saved(source);
+            pass.run(sources, retention, repository, is_required)
+        };
+        if is_final {
+            // Whatever would make it fail shows while the pods still run.
+            run(Retention::Anchor, false)?;
+            let workers = BTreeSet::from_iter(sources.iter().map(|it| &it.node));
+            let mut connected = workers.into_iter().filter(|it| self.site.host(it).is_ok());
+            connected.try_for_each(|it| self.workers.stop_pods(it))?;
+        }
+        run(retention, is_final)
+    }
+
+    fn fail_all(&mut self, sources: &[Source], failure: &VolumeFailure) {
+        let outcome = |it| VolumeOutcome::new(it, None, Some(Err(failure.clone())));
+        self.outcome.volumes = sources.iter().map(outcome).collect();
     }
 
     fn bundle(&self) -> Result<Bundle> {
@@ -343,16 +373,17 @@ impl<'a> Run<'a> {
         )
     }
 
-    fn password(&self, master: &str) -> Result<Zeroizing<String>> {
+    fn password(&self, master: Option<&str>) -> Result<Zeroizing<String>> {
         if let Some(previous) = &self.options.previous {
             return Ok(previous.password.clone());
         }
-        let stored =
-            Zeroizing::new(
-                self.site
-                    .etcd(master)
-                    .run(&["get", PASSWORD, "--print-value-only"])?,
-            );
+        let unreadable = "cannot read the repository's password from a master, so run `volume backup` with --identity";
+        let master = master.context(unreadable)?;
+        let stored = self
+            .site
+            .etcd(master)
+            .run(&["get", PASSWORD, "--print-value-only"]);
+        let stored = Zeroizing::new(stored.context(unreadable)?);
         if stored.trim().len() == 64 && volume::is_name(stored.trim()) {
             return Ok(Zeroizing::new(stored.trim().to_owned()));
         }

@@ -7,10 +7,12 @@ use std::process::ExitCode;
 linking::capabilities!(
     Oidc,
     VolumeSnapshots,
+    VolumeQuota,
     EgressProxy,
     IngressGuard,
     TcpPorts,
-    BrokerTokens
+    BrokerTokens,
+    BackupCopies
 );
 
 fn main() -> ExitCode {

@@ -1,5 +1,7 @@
 //! `provisioner backup`.
 
+mod copies;
+
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
@@ -45,6 +47,11 @@ enum BackupCommand {
     Create(CreateArgs),
     /// Test a backup: restore it to a temporary etcd on this machine, decrypt its secrets, and read its volumes
     Verify(BackupFile),
+    /// Download the second copy of the scheduled backups from the cluster's hosts, as after the loss of the master
+    Fetch(copies::FetchArgs),
+    /// Send this master's scheduled backups to the host that stores their second copy
+    #[command(hide = true)]
+    SendCopy(copies::SendArgs),
     /// Generate a private key for backups, and print its public key
     Key {
         /// File for the private key
@@ -103,6 +110,8 @@ pub(super) struct BackupFile {
 pub(super) fn run(args: &BackupArgs, scope: Scope<'_>) -> Result<u8> {
     match &args.command {
         BackupCommand::Create(args) => create(args, scope),
+        BackupCommand::Fetch(args) => copies::fetch(args, scope),
+        BackupCommand::SendCopy(args) => copies::send(args),
         BackupCommand::Verify(args) => {
             let ClusterArgs { spec, bundle } = &args.cluster;
             // After a disaster, the backup and the bundle may be all that is left.

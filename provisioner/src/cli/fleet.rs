@@ -116,13 +116,15 @@ enum Command {
         backup: Option<String>,
     },
     /// Delete a cluster whose final backup cannot be taken
+    ///
+    /// Its pods are stopped, and its volumes get a last restore point. A host whose volumes that point lacks is kept as it is.
     Delete {
         /// Name or instance ID of the cluster
         cluster: String,
-        /// Take no final backup; changes since the last backup are lost
+        /// Take no final backup of etcd; changes to Kubernetes objects since the last restore point are lost
         #[arg(long, required = true)]
         skip_backup: bool,
-        /// Delete it even if the broker's key opens none of its backups
+        /// Keep no host for its volumes, and delete the cluster even if the broker's key opens none of its backups
         #[arg(long)]
         accept_data_loss: bool,
         /// Do not ask for confirmation
@@ -143,8 +145,11 @@ struct ReplaceArgs {
     /// Delete the volumes on it instead of moving them
     #[arg(long)]
     accept_data_loss: bool,
-    /// Withdraw an earlier request
+    /// Its disk is gone: restore its volumes, or the control plane that has lost its quorum, from the newest restore point
     #[arg(long, conflicts_with = "accept_data_loss")]
+    disk_lost: bool,
+    /// Withdraw an earlier request
+    #[arg(long, conflicts_with_all = ["accept_data_loss", "disk_lost"])]
     cancel: bool,
 }
 
@@ -296,6 +301,7 @@ fn replace(client: &Client, args: &ReplaceArgs) -> Result<u8> {
             Change::CancelReplace(node),
             "Withdrew the request to replace",
         ),
+        false if args.disk_lost => (Change::ReplaceLost(node), "Replacing"),
         false => (
             Change::Replace {
                 node,
@@ -324,7 +330,7 @@ fn delete(client: &Client, cluster: &str, accept_data_loss: bool, yes: bool) -> 
     }
     client.command(name, Change::Delete { accept_data_loss })?;
     output::print(&format!(
-        "Deleting {name} without a final backup. Follow it with `provisioner fleet status {name}`.\n"
+        "Deleting {name} without a final backup of etcd. Follow it with `provisioner fleet status {name}`.\n"
     ))?;
     Ok(OK)
 }

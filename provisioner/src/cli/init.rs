@@ -12,6 +12,7 @@ use config::net::parse_ip_address;
 use daemon::output;
 
 use super::OK;
+use crate::checks::health::backups::without_copy;
 use crate::model::bundle::Bundle;
 use crate::model::render::addons;
 use crate::model::render::registrar::{api_name, apps_pattern};
@@ -29,8 +30,9 @@ const OPTIONAL: &str = "\
 #  ca: registry-ca.pem
 #  credentials: {token: operator.token}
 
-# Daily backups by the masters. `provisioner backup key --output backup.key >backup.pub` makes the key.
-#backup: {recipients: backup.pub}
+# The masters take daily backups, and keep a copy on a second host. The first `apply` writes their key, NAME.backup.key,
+# beside this file. The next line declines them.
+#backup: none
 ";
 
 #[derive(Debug, Args)]
@@ -105,14 +107,17 @@ pub(super) fn check(args: &CheckArgs) -> Result<u8> {
 /// Fails if the file's settings do not work with its Kubernetes version.
 fn summary(spec: &ClusterSpec) -> Result<String> {
     Stack::choose(spec, &Default::default()).map_err(|reasons| anyhow!(reasons.join("\n")))?;
+    let backups = without_copy(spec)
+        .map(|reason| format!("There is no second copy of its data: {reason}.\n"));
     Ok(format!(
-        "cluster {}, Kubernetes {}, {} master(s), {} worker(s).\nThese names must resolve to the routers: {} and {}\n",
+        "cluster {}, Kubernetes {}, {} master(s), {} worker(s).\nThese names must resolve to the routers: {} and {}\n{}",
         spec.name,
         spec.version,
         spec.masters.len(),
         spec.workers.len(),
         api_name(spec),
-        apps_pattern(spec)
+        apps_pattern(spec),
+        backups.unwrap_or_default()
     ))
 }
 

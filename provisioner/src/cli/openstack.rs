@@ -42,6 +42,8 @@ enum OpenStackCommand {
     Check,
     /// Provider protocol: create a server; exits with 69 if the cloud or the quota has no room
     Acquire,
+    /// Provider protocol: list the clusters that have servers
+    Clusters,
     /// Provider protocol: list a cluster's servers
     List,
     /// Provider protocol: power on stopped servers
@@ -75,6 +77,7 @@ pub(super) fn run(args: &OpenStackArgs) -> Result<u8> {
             return Ok(OK);
         }
         OpenStackCommand::Acquire => "acquire",
+        OpenStackCommand::Clusters => "clusters",
         OpenStackCommand::List => "list",
         OpenStackCommand::Start => "start",
         OpenStackCommand::Resize => "resize",

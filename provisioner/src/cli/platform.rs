@@ -8,7 +8,7 @@ mod text;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
 use config::cluster::{Host, Ssh};
 use config::plans::Size;
@@ -21,12 +21,13 @@ use super::maintain::RollArgs;
 use super::scope::Scope;
 use super::terminal::approver;
 use super::{FAILED, OK, SpecArgs, certs, exit_code, lock, reset};
+use crate::backup::platform::recovery_file::RecoveryFile;
 use crate::checks::verify::edge_host;
 use crate::model::input::read_as;
 use crate::model::plan::Approval;
 use crate::operations::platform::{self, Options, Secret, renewal};
-use crate::operations::{self, ApplyOptions, Departures, Environment, Wanted};
-use crate::planning::survey::platform::rotation;
+use crate::operations::{self, ApplyOptions, Departures, Environment, Error, Wanted};
+use crate::planning::survey::platform::{deny_list, rotation};
 
 #[derive(Debug, Args)]
 pub(super) struct PlatformArgs {
@@ -61,6 +62,8 @@ enum Command {
         json: bool,
     },
     /// Install, change or upgrade the platform, one edge host at a time
+    ///
+    /// It also updates the recovery file ZONE.recovery beside platform.yaml, as `rotate` and `restore` do.
     Apply(ApplyArgs),
     /// Show the health of the edge hosts, etcd and the broker
     Status {
@@ -109,7 +112,7 @@ enum Command {
     Maintain(RollArgs),
     /// Create, list and prove backups of the platform's secrets and data, with the clusters' backups
     Backup(backup::BackupArgs),
-    /// Install the platform on new hosts from a backup
+    /// Install the platform on new hosts from a backup or from the recovery file
     Restore {
         #[command(flatten)]
         from: backup::BackupFile,
@@ -117,15 +120,19 @@ enum Command {
         #[arg(long)]
         rotate: bool,
         #[command(flatten)]
+        trust: TrustArgs,
+        #[command(flatten)]
         apply: ApplyArgs,
     },
     /// Manage a running cluster again that the broker has no record of
     ///
-    /// The cluster's owner and hosts are read from the order that the broker has sealed and stored on its masters. You need SSH
-    /// access to those hosts. A restore does this by itself for the masters that it can reach.
+    /// The cluster's owner and hosts are read from the order that the broker has sealed and stored on its masters. With the pool,
+    /// you need SSH access to those hosts. A restore does this by itself for the masters that it can reach.
     Adopt {
-        /// Name in `pool.hosts` of one of the cluster's masters, or of its only host
+        /// Name in `pool.hosts` of one of the cluster's masters, or of its only host. With another provider, the cluster's ID
         host: String,
+        #[command(flatten)]
+        trust: TrustArgs,
     },
     /// Show certificate expiry, and renew certificates
     #[command(subcommand)]
@@ -187,6 +194,13 @@ struct ChangeArgs {
     /// Apply the file although it undoes a change that was applied from another machine
     #[arg(long)]
     revert: bool,
+}
+
+#[derive(Debug, Args)]
+struct TrustArgs {
+    /// Adopt these orders, and no others, although only a retired backup key proves them: IDs separated by commas, or `none`
+    #[arg(long, value_name = "IDS", value_delimiter = ',')]
+    trust_orders: Option<Vec<String>>,
 }
 
 #[derive(Debug, Args)]
@@ -268,7 +282,7 @@ impl PlatformArgs {
     fn apply(
         &self,
         args: &ApplyArgs,
-        backup: Option<&backup::BackupFile>,
+        restore: Option<(&backup::BackupFile, &TrustArgs)>,
         rotates: bool,
     ) -> Result<u8> {
         let (wanted, environment) = self.open(args.yes)?;
@@ -278,14 +292,50 @@ impl PlatformArgs {
             Vec::new()
         };
         let mut options = args.change.options(&secrets)?;
-        let backup = backup.map(|it| it.backup(&wanted)).transpose()?;
-        (options.platform.backup, options.force_lock) = (backup, args.force_lock);
-        let result = operations::apply(&wanted, &options, &environment);
+        options.force_lock = args.force_lock;
+        if let Some((backup, trust)) = restore {
+            options.platform.backup = Some(backup.backup(&wanted)?);
+            options
+                .platform
+                .trusted_orders
+                .clone_from(&trust.trust_orders);
+        }
+        let result = operations::apply(&wanted, &options, &environment).map(drop);
+        self.update_recovery_file(&wanted, &options, &result, &environment)?;
         if result.is_ok() {
             let status = platform::status(&wanted, &environment)?;
             output::print(&text::next_steps(&wanted.source()?.spec, &status))?;
         }
         exit_code(result)
+    }
+
+    /// Also after a run that has failed partway, since the platform may take orders or have new secrets by then.
+    fn update_recovery_file(
+        &self,
+        wanted: &Wanted,
+        options: &ApplyOptions,
+        run: &Result<(), Error>,
+        environment: &Environment<'_>,
+    ) -> Result<()> {
+        if !matches!(
+            run,
+            Ok(()) | Err(Error::StepFailed(_) | Error::Blocked(_) | Error::Incomplete { .. })
+        ) {
+            return Ok(());
+        }
+        let file = RecoveryFile::beside(&self.file, wanted.spec.dns.zone.as_str());
+        let updated =
+            platform::update_recovery_file(wanted, &file, &options.platform.without, environment)
+                .with_context(|| {
+                    format!("cannot update the recovery file {}", file.path.display())
+                });
+        match updated {
+            Err(error) if run.is_err() || wanted.source()?.spec.backups.is_some() => {
+                output::complain(&format!("warning: {error:#}\n"));
+                Ok(())
+            }
+            updated => updated.context("all changes are applied, but the platform has no off-site backups, so fix this and apply again"),
+        }
     }
 
     fn rotate(&self, args: &ApplyArgs, secrets: &[Secret], all: bool) -> Result<u8> {
@@ -297,7 +347,9 @@ impl PlatformArgs {
         };
         let mut options = args.change.options(&secrets)?;
         options.force_lock = args.force_lock;
-        let code = exit_code(platform::rotate(&wanted, &options, &environment))?;
+        let result = platform::rotate(&wanted, &options, &environment);
+        self.update_recovery_file(&wanted, &options, &result, &environment)?;
+        let code = exit_code(result)?;
         if code == OK {
             output::print(match wanted.source()?.spec.backups {
                 Some(_) => "The secrets are replaced.\n",
@@ -336,11 +388,18 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
         Command::Restore {
             from,
             rotate,
+            trust,
             apply,
-        } => return args.apply(apply, Some(from), *rotate),
-        Command::Adopt { host } => {
+        } => return args.apply(apply, Some((from, trust)), *rotate),
+        Command::Adopt { host, trust } => {
             let (wanted, environment) = args.open(false)?;
-            return exit_code(platform::adopt(&wanted, host, &environment));
+            let trusted = trust.trust_orders.as_deref().unwrap_or_default();
+            return exit_code(platform::adopt_trusting(
+                &wanted,
+                host,
+                trusted,
+                &environment,
+            ));
         }
         Command::Rotate {
             secrets,
@@ -374,6 +433,10 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
                 spec.dns.zone,
                 platform.routers.len()
             )];
+            if let Some(problem) = platform::missing_backups(wanted.source()?) {
+                output::warn(&[problem.what]);
+            }
+            lines.extend(deny_list::describe_files(platform)?);
             if platform.served_dns().is_some() {
                 lines.extend(text::dns_records(platform).lines().map(str::to_owned));
             }

@@ -11,7 +11,8 @@ use super::scope::Scope;
 use super::terminal::approver;
 use crate::model::plan::Approval;
 use crate::operations::{
-    self, ClaimRestore, ClaimRestoreOptions, Departures, RestoreOptions, RestoredVolumes,
+    self, ClaimRestore, ClaimRestoreOptions, Departures, PointFile, RestoreOptions, RestorePolicy,
+    RestoredVolumes,
 };
 use crate::phases::volumes::transfer::replace::UndoPolicy;
 
@@ -36,14 +37,14 @@ pub(super) struct RestoreArgs {
     /// Restore the claim as a new one with this name, and leave the original as it is. Give it once for each --claim
     #[arg(long = "as", value_name = "NAME", requires = "claim")]
     new_name: Vec<String>,
-    /// Use the claims' newest restore point at or before this time in UTC, such as 2026-12-24T10:15
-    #[arg(long, value_name = "TIME", requires = "claim", value_parser = parse_point_time)]
+    /// Use the newest restore point at or before this time in UTC, such as 2026-12-24T10:15
+    #[arg(long, value_name = "TIME", value_parser = parse_point_time)]
     at: Option<String>,
-    /// Give the volumes their newest restore points, not their data as of the backup
+    /// Use the newest restore points, not the data as of the backup. Without --claim, that includes the cluster's objects
     #[arg(long, conflicts_with = "at")]
     newest_volumes: bool,
-    /// Use the claims' restore point with this name
-    #[arg(long, value_name = "NAME", requires = "claim", conflicts_with_all = ["at", "newest_volumes"], value_parser = parse_point_name)]
+    /// Use the restore point with this name
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["at", "newest_volumes"], value_parser = parse_point_name)]
     point: Option<String>,
     /// Replace a claim's data without that of the claims that were captured with it
     #[arg(long, requires = "claim", conflicts_with = "new_name")]
@@ -68,6 +69,8 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
         is_waived: args.without_undo,
         shared_quota: None,
     };
+    let named = args.point.clone().map(PointSelector::Named);
+    let point = named.or(args.at.clone().map(PointSelector::At));
     if !args.claim.is_empty() {
         let (claims, names) = (&args.claim, &args.new_name);
         ensure!(
@@ -81,8 +84,6 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
             new_name: names.get(index).cloned(),
         };
         let claims = Vec::from_iter(claims.iter().enumerate().map(restore));
-        let named = args.point.clone().map(PointSelector::Named);
-        let point = named.or(args.at.clone().map(PointSelector::At));
         let volumes = match point {
             // The file only has to provide the password.
             Some(_) => operations::backup::volumes_of(backup, identity, volume_directory)?
@@ -105,7 +106,7 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
             &environment,
         ));
     }
-    let options = RestoreOptions {
+    let mut options = RestoreOptions {
         backup,
         identity,
         departures: Departures {
@@ -119,10 +120,17 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
         volume_directory,
         uses_newest_points: args.newest_volumes,
     };
-    exit_code(operations::restore_with(
-        &wanted,
-        &options,
+    options.uses_newest_points |= point.is_none() && operations::abandons_quorum(&options)?;
+    let policy = RestorePolicy {
         undo,
-        &environment,
-    ))
+        replaces_masters: false,
+    };
+    let restore = |options: &RestoreOptions<'_>| {
+        operations::restore_with(&wanted, options, policy, &environment)
+    };
+    exit_code(match point {
+        Some(selector) => PointFile::chosen(&wanted, &options, &selector, &environment)
+            .and_then(|file| restore(&file.options(&options))),
+        None => restore(&options),
+    })
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
 use daemon::output;
 use daemon::timestamp::unix_seconds;
@@ -13,7 +13,8 @@ use tenant_api::parse_point_name;
 use super::scope::Scope;
 use super::terminal::approver;
 use super::{ClusterArgs, FAILED, OK, SpecArgs, exit_code};
-use crate::backup::volumes::{names, points};
+use crate::backup::destination;
+use crate::backup::volumes::{cluster_points, names, points};
 use crate::model::plan::Approval;
 use crate::operations::backup::{self, Retention, VolumeBackup, VolumeOptions};
 use crate::operations::{self, VolumeTarget};
@@ -49,7 +50,7 @@ enum VolumeCommand {
     ///
     /// The pods are down while the data is copied.
     Convert(ClaimArgs),
-    /// Add a restore point of the volumes that have snapshots to a backup directory
+    /// Add a restore point of the cluster's objects, and of the volumes that have snapshots, to a backup directory
     ///
     /// The directory must also get backups from `backup create --directory`, which hold the password.
     Backup {
@@ -61,6 +62,9 @@ enum VolumeCommand {
         /// Keep the restore point under this name until it is deleted. It then includes the volumes without snapshots
         #[arg(long, value_parser = parse_point_name, conflicts_with = "here")]
         name: Option<String>,
+        /// Read the password from the directory's newest backup with this private key, so that no master has to respond
+        #[arg(long, short, value_name = "FILE", conflicts_with = "here")]
+        identity: Option<PathBuf>,
         /// Run locally on this master; does nothing unless it is the etcd leader
         #[arg(long, value_name = "HOST", hide = true)]
         here: Option<String>,
@@ -83,7 +87,7 @@ enum VolumeCommand {
         /// Backup directory
         #[arg(long, value_name = "DIR")]
         directory: PathBuf,
-        /// Print JSON: {"restore_points": [...]}
+        /// Print JSON: {"restore_points": [...], "cluster_points": [...]}
         #[arg(long)]
         json: bool,
     },
@@ -114,8 +118,16 @@ pub(super) fn run(args: &VolumeArgs, scope: Scope<'_>) -> Result<u8> {
             cluster,
             directory,
             name,
+            identity,
             here,
-        } => back_up(cluster, directory, name.as_deref(), here.as_deref(), scope),
+        } => back_up(
+            cluster,
+            directory,
+            name.as_deref(),
+            identity.as_deref(),
+            here.as_deref(),
+            scope,
+        ),
         VolumeCommand::DeletePoint {
             name,
             cluster,
@@ -145,10 +157,14 @@ fn back_up(
     args: &ClusterArgs,
     directory: &Path,
     name: Option<&str>,
+    identity: Option<&Path>,
     here: Option<&str>,
     scope: Scope<'_>,
 ) -> Result<u8> {
     let spec = args.spec.read(scope)?.0;
+    let previous = identity
+        .map(|it| newest_backup(directory, &spec.name, it))
+        .transpose()?;
     let directory = match here {
         Some(_) => VolumeBackup::directory_in(directory, &spec.name),
         None => existing(directory, &spec.name)?,
@@ -166,6 +182,7 @@ fn back_up(
         directory: Some((directory.clone(), Retention::Point)),
         bundle: args.bundle.clone(),
         is_only_snapshots: name.is_none(),
+        previous,
         ..VolumeOptions::default()
     };
     let outcome = match here {
@@ -190,6 +207,22 @@ fn back_up(
     Ok(if failures.is_empty() { OK } else { FAILED })
 }
 
+/// The volumes of the cluster's newest backup in a directory.
+fn newest_backup(directory: &Path, cluster: &str, identity: &Path) -> Result<VolumeBackup> {
+    let mut files =
+        destination::list(directory, cluster).with_context(|| directory.display().to_string())?;
+    let volumes = files
+        .pop()
+        .map(|it| backup::volumes_of(&it, identity, None))
+        .transpose()?;
+    volumes.flatten().with_context(|| {
+        format!(
+            "{} has no backup of {cluster} with volumes: run `backup create --directory` first",
+            directory.display()
+        )
+    })
+}
+
 /// The volume data in a backup directory.
 fn existing(directory: &Path, cluster: &str) -> Result<PathBuf> {
     let volumes = VolumeBackup::directory_in(directory, cluster);
@@ -203,15 +236,25 @@ fn existing(directory: &Path, cluster: &str) -> Result<PathBuf> {
 
 fn list(directory: &Path, is_json: bool) -> Result<u8> {
     let points = points::list(directory)?;
+    let whole = Vec::from_iter(
+        cluster_points::list(directory)?
+            .into_iter()
+            .map(|it| it.details),
+    );
     let text = match is_json {
-        true => format!("{:#}\n", serde_json::json!({"restore_points": points})),
+        true => format!(
+            "{:#}\n",
+            serde_json::json!({"restore_points": points, "cluster_points": whole})
+        ),
         false => {
-            let rows = points.into_iter().map(|it| {
+            let whole = whole.into_iter().map(|it| ("(cluster)".to_owned(), it));
+            let claims = points.into_iter().map(|it| (it.claim, it.details));
+            let rows = whole.chain(claims).map(|(claim, details)| {
                 [
-                    it.claim,
-                    it.details.time.clone(),
-                    HumanBytes(it.details.bytes).to_string(),
-                    it.details.note(),
+                    claim,
+                    details.time.clone(),
+                    HumanBytes(details.bytes).to_string(),
+                    details.note(),
                 ]
             });
             daemon::table::table(["CLAIM", "TIME", "DATA", "NOTE"], rows)

@@ -5,6 +5,8 @@
 //! that have long happened (etcd's documentation, "Restoring with revision bump").
 
 pub(crate) mod checks;
+pub(crate) mod source;
+pub(crate) mod subnets;
 
 use std::io::Read;
 use std::path::Path;
@@ -20,11 +22,16 @@ use daemon::timestamp::{rfc3339, since_epoch};
 use crate::backup::archive::{self, Backup};
 use crate::backup::kept;
 use crate::host::site::Site;
+use crate::model::catalog::parse_time;
 use crate::model::render::etcd::{DATA, STATE, peer_url};
-use crate::phases::etcd::data;
+use crate::model::render::masters;
+use crate::phases::etcd::{data, recovery};
 
 /// The new data directory, until it replaces the old one.
 const STAGED: &str = "/var/lib/etcd/data.restored";
+
+/// Has the time of the restored objects, until they have been compared with the volumes.
+const UNCORRECTED: &str = "/var/lib/gatehouse/restored-objects";
 
 /// How long a master may take to unpack a snapshot.
 const UNPACK_SECONDS: u64 = 1800;
@@ -101,10 +108,7 @@ impl Restore<'_> {
         let site = self.site;
         // The `apply` that follows must not replace the kept snapshot.
         self.on_masters(|master| kept::protect(site, master))?;
-        self.on_masters(|master| data::seal(site, master))?;
-        for unit in layout::MASTER_UNITS {
-            self.on_masters(|master| data::halt(site, master, unit))?;
-        }
+        self.halt()?;
         self.on_masters(|master| {
             let keys = Shared::ALL.map(|shared| NewFile {
                 path: layout::shared(shared).to_owned(),
@@ -117,6 +121,40 @@ impl Restore<'_> {
             site.run(master, &["mv", "--no-target-directory", STAGED, DATA], "")
                 .map(drop)
         })
+    }
+
+    /// Stops the control plane, and makes a surviving master etcd's only member. The backup is not used.
+    ///
+    /// # Errors
+    /// The first thing that fails.
+    pub(crate) fn rebuild(&self, survivor: &str) -> Result<()> {
+        self.halt()?;
+        self.on_masters(|master| match master == survivor {
+            true => Ok(()),
+            false => data::move_aside(self.site, master),
+        })?;
+        recovery::rebuild(self.site, survivor)
+    }
+
+    /// Records on the masters that their objects are about to be those of the backup.
+    pub(crate) fn mark_uncorrected(&self) -> Result<()> {
+        self.on_masters(|master| {
+            let file = NewFile {
+                path: UNCORRECTED.to_owned(),
+                mode: 0o644,
+                owner: None,
+                source: Source::Text(self.backup.manifest.taken.clone()),
+            };
+            self.site.write(master, vec![file])
+        })
+    }
+
+    fn halt(&self) -> Result<()> {
+        self.on_masters(|master| data::seal(self.site, master))?;
+        for unit in layout::MASTER_UNITS {
+            self.on_masters(|master| data::halt(self.site, master, unit))?;
+        }
+        Ok(())
     }
 
     fn on_masters(&self, action: impl Fn(&str) -> Result<()> + Sync) -> Result<()> {
@@ -181,6 +219,35 @@ impl Restore<'_> {
         let line = ["rm", "-rf", "--one-file-system", STAGED, &item];
         self.site.run(master, &line, "").map(drop)
     }
+}
+
+/// When the masters' objects were saved, if they come from a backup and have not been compared with the volumes yet.
+pub(crate) fn uncorrected_since(site: &Site<'_>) -> Result<Option<u64>> {
+    const SCRIPT: &str = r#"[ ! -e "$0" ] || cat "$0""#;
+    let mut times = Vec::new();
+    for master in site.masters() {
+        let text = site.run(master, &["sh", "-c", SCRIPT, UNCORRECTED], "")?;
+        times.extend(parse_time(&text));
+    }
+    Ok(times.into_iter().min())
+}
+
+/// Undoes [`Restore::mark_uncorrected`].
+pub(crate) fn mark_corrected(site: &Site<'_>) -> Result<()> {
+    let remove = Request::Remove(vec![UNCORRECTED.to_owned()]);
+    site.masters()
+        .try_for_each(|master| site.call(master, remove.clone()).map(drop))
+}
+
+/// Stops the workers' balancers to the API servers, which `apply` starts again. Their pods keep running, as in any API outage.
+pub(crate) fn disconnect_workers(site: &Site<'_>) {
+    let workers = site.spec.workers.iter().map(|host| host.name.clone());
+    let workers = Vec::from_iter(workers.filter(|host| !site.is_skipped(host)));
+    site.on_all(&workers, |host| {
+        if let Err(error) = data::halt(site, host, masters::UNIT) {
+            site.skip(host, &format!("{error:#}"));
+        }
+    });
 }
 
 /// Starts whatever is installed of the control plane, without waiting.

@@ -6,7 +6,6 @@ mod platform_broker;
 mod platform_restore;
 mod replay;
 mod volume_moves;
-mod volume_restores;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -99,6 +99,7 @@ impl Downloads {
     }
 
     /// Room for a bundle's parts, beside the downloads if that can be: then they take none twice.
+    #[expect(clippy::disallowed_methods, reason = "they are temporary directories")]
     pub(super) fn room(&self) -> io::Result<tempfile::TempDir> {
         // What somebody has left who was killed. Nobody packs for a day.
         let is_old = |entry: &fs::DirEntry| {

@@ -117,6 +117,7 @@ async fn resolve(client: &Client, image: &Reference) -> Result<String> {
     .await
 }
 
+#[expect(clippy::disallowed_methods, reason = "it removes downloaded layers")]
 async fn pull(
     downloads: &Downloads,
     client: &Client,

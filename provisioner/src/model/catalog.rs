@@ -82,6 +82,65 @@ pub(crate) struct Link {
     pub is_anchor: bool,
 }
 
+/// The cluster's objects in a restore point: an archive like a backup file, with a snapshot of etcd and the masters' keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Objects {
+    /// When the cluster was last seen to have them.
+    pub taken: String,
+    /// The version of Kubernetes that wrote them.
+    pub kubernetes: String,
+    /// restic's ID.
+    pub snapshot: String,
+    /// The BLAKE3 of the archive.
+    pub digest: String,
+    /// The size of etcd's snapshot.
+    pub bytes: u64,
+    /// As in [`Entry`].
+    pub generation: u32,
+    /// While it stays the same, later restore points share the snapshot.
+    pub fingerprint: Option<String>,
+    /// Whether they are those of an earlier restore point, because no newer ones could be saved.
+    pub is_inherited: bool,
+}
+
+/// Something that is stored as restic snapshots.
+pub(crate) trait Content {
+    /// The generation of the repository that has them.
+    fn generation(&self) -> u32;
+    /// Their IDs, with their digests.
+    fn parts(&self) -> Vec<(&str, &str)>;
+    /// Whether they are streams of `btrfs send`, and not tar archives.
+    fn is_stream(&self) -> bool;
+}
+
+impl Content for Objects {
+    fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    fn parts(&self) -> Vec<(&str, &str)> {
+        vec![(&self.snapshot, &self.digest)]
+    }
+
+    fn is_stream(&self) -> bool {
+        false
+    }
+}
+
+impl Content for Entry {
+    fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    fn parts(&self) -> Vec<(&str, &str)> {
+        Entry::parts(self)
+    }
+
+    fn is_stream(&self) -> bool {
+        !self.links.is_empty()
+    }
+}
+
 impl Entry {
     /// An entry without data or a group, taken at the given time.
     #[cfg(test)]
@@ -181,25 +240,11 @@ impl Catalog {
         !lost.is_empty()
     }
 
-    /// The newest entry of a claim that was created with the same name after this entry's claim was deleted.
-    pub(crate) fn later_claim(&self, entry: &Entry) -> Option<&Entry> {
-        let is_later = |other: &&Entry| {
-            other.source.claim == entry.source.claim
-                && other.source.claim_uid != entry.source.claim_uid
-                && other.taken_seconds() > entry.taken_seconds()
-        };
-        let later = self.volumes.iter().filter(is_later);
-        later.max_by_key(|other| other.taken_seconds())
-    }
-
-    /// A volume's snapshot. Static volumes reuse their names, and another claim must not get the files.
+    /// A volume's snapshot.
     pub(crate) fn entry(&self, wanted: &Source) -> Option<&Entry> {
-        let name = &wanted.location.volume;
-        let is_same = |it: &Source| {
-            it.location.volume == *name
-                && (it.claim_uid == wanted.claim_uid || !it.is_static() && !wanted.is_static())
-        };
-        self.volumes.iter().find(|it| is_same(&it.source))
+        self.volumes
+            .iter()
+            .find(|it| it.source.is_same_volume(wanted))
     }
 }
 
@@ -213,6 +258,12 @@ impl Source {
             capacity: volume.capacity,
             definition: None,
         }
+    }
+
+    /// Static volumes reuse their names, and another claim must not get the files.
+    pub(crate) fn is_same_volume(&self, other: &Self) -> bool {
+        self.location.volume == other.location.volume
+            && (self.claim_uid == other.claim_uid || !self.is_static() && !other.is_static())
     }
 
     pub(crate) fn is_static(&self) -> bool {
@@ -231,47 +282,7 @@ impl Source {
     }
 }
 
-/// Says that a restored volume has the data of an earlier claim than the [later one](Catalog::later_claim), whose backup has this time.
-pub(crate) fn later_claim_notice(claim: &str, taken: &str) -> String {
-    format!(
-        "{claim} was deleted and created again after the cluster's backup, and has the earlier claim's data: for the later claim's data, restore the volume with --at {taken}"
-    )
-}
-
 /// Converts a time of RFC 3339 to seconds since 1970.
 pub(crate) fn parse_time(text: &str) -> Option<u64> {
     agent::storage::volume::seconds(text)?.try_into().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use agent::storage::volume::Volume;
-    use serde_json::json;
-
-    use super::*;
-
-    fn entry(claim: &str, uid: &str, minute: u8) -> Entry {
-        let claim_ref = json!({"claimRef": {"namespace": "shop", "name": claim, "uid": uid}});
-        let source = Source::of(&Volume::new(uid, "w1", 1, 1 << 24, claim_ref));
-        Entry::empty(source, &format!("2027-01-04T20:{minute:02}:00Z"))
-    }
-
-    #[test]
-    fn only_a_newer_backup_of_another_claim_with_the_same_name_is_a_later_claim() {
-        let volumes = vec![
-            entry("db", "first", 10),
-            entry("db", "third", 30),
-            entry("db", "second", 20),
-            entry("logs", "only", 5),
-        ];
-        let catalog = Catalog {
-            volumes,
-            ..Catalog::default()
-        };
-        let later = |entry| catalog.later_claim(entry).map(|it| &*it.source.claim_uid);
-        assert_eq!(
-            Vec::from_iter(catalog.volumes.iter().map(later)),
-            [Some("third"), None, Some("third"), None]
-        );
-    }
 }

@@ -20,7 +20,7 @@ mod kubeconfig;
 mod kubelet;
 mod load_balancer;
 mod manifest;
-mod masters;
+pub(crate) mod masters;
 pub(crate) mod name_servers;
 pub(crate) mod network_policy;
 pub mod nodeguard;
@@ -156,6 +156,7 @@ pub(crate) fn components_named(
         .map(|part| component(part, context))
         .chain(addon_binaries(context))
         .chain(wireguard::component(context))
+        .chain(backup::copy_server(context))
         .filter(|component| is_wanted(component.name))
         .collect()
 }

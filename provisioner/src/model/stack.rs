@@ -52,6 +52,8 @@ pub struct Stack {
     pub supports_edge_role: bool,
     /// Whether the bundle's binaries have snapshots of volumes, restore points and the class without backups.
     pub supports_volume_snapshots: bool,
+    /// Whether the bundle's agent enforces the backup quota on claims, and unmounts volumes at a shutdown.
+    pub supports_volume_quota: bool,
     /// Whether the bundle's agent has the proxy for an API server's outgoing connections.
     pub supports_egress_proxy: bool,
     /// Whether it has the loop that closes Ingresses.
@@ -60,6 +62,8 @@ pub struct Stack {
     pub supports_load_balancers: bool,
     /// Whether they run. That also takes routers with TCP ports, and mutual TLS.
     pub load_balancers: bool,
+    /// Whether the masters keep a second copy of their scheduled backups, if the cluster has a second host.
+    pub copies_backups: bool,
     /// The entries of `domains` whose ownership is proven.
     pub domains: Vec<String>,
 }
@@ -92,10 +96,12 @@ impl Stack {
             supports_network_policy: true,
             supports_edge_role: true,
             supports_volume_snapshots: true,
+            supports_volume_quota: true,
             supports_egress_proxy: true,
             supports_ingress_guard: true,
             supports_load_balancers: true,
             load_balancers: false,
+            copies_backups: false,
             network_policy: spec.networks.policies == Some(true),
             domains: Vec::new(),
         };

@@ -214,13 +214,20 @@ impl ClusterState {
         )
     }
 
-    /// The claims that are bound to them. A dedicated master runs no pod, whatever a tenant's volume says.
+    /// The claims that are bound to them, and the names of the retained images without a claim. A dedicated master runs no pod, whatever a tenant's volume says.
     pub(crate) fn bound_claims(&self, role: Role, host: &str) -> Option<Vec<String>> {
         if !role.is_worker() {
             return Some(Vec::new());
         }
-        let bound = self.volumes_on(host)?.filter(|it| it.is_bound);
-        Some(bound.map(|it| it.claim.clone()).collect())
+        let provided = self.provided.iter().flatten();
+        let retained = Vec::from_iter(
+            provided.filter(|it| it.node == host && it.is_wanted() && !it.is_bound()),
+        );
+        let bound = self
+            .volumes_on(host)?
+            .filter(|it| it.is_bound && retained.iter().all(|other| other.name() != it.name));
+        let claims = bound.map(|it| it.claim.clone());
+        Some(claims.chain(retained.iter().map(|it| it.claim())).collect())
     }
 }
 

@@ -25,6 +25,7 @@ use crate::execution::journal::Journal;
 use crate::host::environment::{Environment, Event};
 use crate::host::site::Site;
 use crate::model::error::Error;
+use crate::model::plan::Step;
 use crate::model::target::Remedy;
 use crate::phases::platform::adoption;
 use crate::planning::survey::Wanted;
@@ -118,6 +119,8 @@ pub(super) struct Reconciler<'a> {
     unavailable: BTreeMap<String, String>,
     /// Credentials in restored data that have yet to be deleted.
     pub(super) revoked: Option<&'a Revoked>,
+    /// Selects the steps of a stage that only prepares a later one.
+    only: Option<fn(&Step) -> bool>,
 }
 
 impl<'a> Reconciler<'a> {
@@ -159,10 +162,20 @@ impl<'a> Reconciler<'a> {
         Self {
             unavailable: site.skipped(),
             revoked: None,
+            only: None,
             site,
             wanted,
             options,
         }
+    }
+
+    /// Runs a stage that takes only these steps. A later stage retries and reports the workers that it skips.
+    pub(super) fn run_only(&mut self, steps: fn(&Step) -> bool) -> Result<(), Error> {
+        self.site.start_stage(self.unavailable.clone());
+        self.only = Some(steps);
+        let end = self.converge(&mut StageProgress::default());
+        self.only = None;
+        end.map(drop)
     }
 
     /// Runs one stage.
@@ -215,7 +228,12 @@ impl<'a> Reconciler<'a> {
                 continue;
             };
             let decision = assess(&mut survey, stage, &self.options, round, |view| {
-                wanted.plan(view, &found)
+                let (mut plan, problems) = wanted.plan(view, &found);
+                if let Some(is_taken) = self.only {
+                    plan.steps.retain(is_taken);
+                    plan.deferred.clear();
+                }
+                (plan, problems)
             });
             if self
                 .execute(&survey.view, &keys, decision, stage)?

@@ -4,16 +4,15 @@ use std::io::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
-use age::secrecy::ExposeSecret as _;
-use age::{Recipient, pq};
+use age::Recipient;
 use agent::layout;
 use agent::storage::jobs::Job;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use config::cluster::ClusterSpec;
 use deletion::{Asset, Deletion, Reason, Request};
-use zeroize::Zeroizing;
 
 pub use crate::backup::archive::Manifest;
+pub use crate::backup::key_files::KeyPair;
 use crate::backup::restic::Restic;
 pub use crate::backup::secrets::Tally;
 use crate::backup::volumes::points;
@@ -69,14 +68,6 @@ pub enum Destination<'a> {
 /// The public keys to which a backup is encrypted; at least one.
 pub struct Recipients(pub(super) Vec<Box<dyn Recipient + Send>>);
 
-/// A key pair for backups.
-pub struct KeyPair {
-    /// The text of an identity file.
-    pub identity: Zeroizing<String>,
-    /// The public key, for [`Recipients::parse`].
-    pub recipient: String,
-}
-
 /// Backs up etcd, the volumes, the masters' CAs and keys, and `cluster.yaml`.
 ///
 /// # Errors
@@ -104,18 +95,22 @@ pub(crate) fn create_on_leader(
     Ok(Some(created))
 }
 
-/// Adds a restore point to the directory of [`VolumeOptions`], whose retention is ignored. The restore point has no backup file of its
-/// own. To restore it, use any of that directory's backup files that includes volumes: each holds the repository's password.
+/// Adds a restore point to the directory of [`VolumeOptions`], whose retention is ignored. It has the volumes and, if a master
+/// responds, the cluster's objects. The restore point has no backup file of its own. To restore it, use any of that directory's
+/// backup files: each holds the repository's password. Without a master, that password must be in [`VolumeOptions::previous`].
+///
+/// A [final](VolumeOptions::is_final) point includes the volumes without snapshots. A worker's pods stay stopped only if all its
+/// volumes were saved; otherwise each of those volumes has a failure in the result.
 ///
 /// # Errors
-/// If no master is reachable, or the directory cannot be written.
+/// If no host is reachable, the directory cannot be written, or a cluster without volumes cannot save its objects.
 pub fn create_point(
     spec: &ClusterSpec,
     options: VolumeOptions,
     environment: &Environment<'_>,
 ) -> Result<VolumesOutcome, Error> {
     Ok(write_point(
-        Site::reach_masters(spec, environment)?,
+        Site::try_masters(spec, environment)?,
         options,
         false,
     )?)
@@ -171,13 +166,14 @@ fn write_point(
         .as_mut()
         .context("a restore point needs a directory")?
         .1 = Retention::Point;
-    let master = site
-        .masters()
-        .find(|it| site.host(it).is_ok())
-        .context("no master is reachable")?;
+    // A final point reports the volumes that it cannot reach.
+    ensure!(
+        options.is_final || site.spec.hosts().any(|(_, it)| site.host(&it.name).is_ok()),
+        Error::Unreachable("no host of the cluster is reachable: check the hosts".to_owned())
+    );
     let mut run = volumes::Run::new(&site, sources, options, is_scheduled);
-    run.take(master)?;
-    Ok(run.finish())
+    run.take(site.connected_masters().next())?;
+    run.finish_point()
 }
 
 fn write(
@@ -214,7 +210,7 @@ fn write(
     let take = |output: &mut dyn Write| match options.pre_change {
         true => kept::take(site, text, recipients, output),
         false => take::take(site, text, recipients, output, |master| {
-            volumes.take(master)
+            volumes.take(Some(master))
         }),
     };
     let written = match options.destination {
@@ -347,7 +343,7 @@ pub(crate) fn delete_repository(
         let store = restic.as_store().generation(number);
         let location = store.location();
         store
-            .destroy(&Deletion::decide(Asset::Repository, &location, reason)?)
+            .destroy(Deletion::decide(Asset::Repository, &location, reason)?)
             .with_context(|| {
                 format!("cannot delete {location}; if it is damaged, delete it by hand")
             })?;
@@ -380,20 +376,6 @@ pub fn verify_untrusted(
     let verified = trial.run(backup, identity, bundle);
     cancel.check()?;
     Ok(verified?)
-}
-
-impl KeyPair {
-    /// Generates a post-quantum age key.
-    #[must_use]
-    pub fn generate() -> Self {
-        let key = pq::Identity::generate();
-        let recipient = key.to_public().to_string();
-        let identity = format!("# {recipient}\n{}\n", key.to_string().expose_secret());
-        Self {
-            identity: Zeroizing::new(identity),
-            recipient,
-        }
-    }
 }
 
 impl Recipients {

@@ -13,6 +13,7 @@ pub(crate) mod scheduled;
 pub(super) mod status;
 mod usage;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -25,25 +26,28 @@ use config::cluster::Host;
 use config::platform::PlatformSpec;
 
 pub use self::adoption::adopt;
+pub(crate) use self::adoption::adopt_trusting;
 pub use self::audit::{AuditEntry, audit_log};
 #[allow(deprecated, reason = "callers get the warning")]
 pub use self::deprecated::{WantedPlatform, apply, maintain};
 pub(crate) use self::manifests::with_installed_bundles;
 pub use self::options::Options;
+pub(crate) use self::options::missing_backups;
 pub use self::rehearsal::rehearse;
 pub use self::status::{PlatformStatus, status};
 use super::backup::Recipients;
 use crate::backup::destination;
 use crate::backup::platform::offsite::Repository;
 pub use crate::backup::platform::offsite::{ScheduledBackup, Snapshot};
-use crate::backup::platform::{self as archive, Header};
+use crate::backup::platform::recovery_file::RecoveryFile;
+use crate::backup::platform::{self as archive, BACKUPS, Header};
 use crate::host::environment::{CancelToken, Environment};
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 pub use crate::model::plan::action::{OffsiteRepository, PlatformBackup};
 use crate::model::plan::{Plan, View};
 use crate::model::problem::Problem;
-use crate::model::render::platform::{PROVISIONER, Platform, Record};
+use crate::model::render::platform::{BUNDLES, PROVISIONER, Platform, Record};
 use crate::phases::platform::report;
 use crate::planning::survey::Wanted;
 pub use crate::planning::survey::platform::secrets::Secret;
@@ -188,32 +192,11 @@ pub fn back_up(
     let found = wanted.look(&site)?;
     let view = wanted.view(&found);
     let platform = installed(&view)?;
-    let (record, source) = (platform.record.clone(), &platform.source);
-    let (host, now) = (leader(&site, &record)?, SystemTime::now());
+    let now = SystemTime::now();
     audit::record(&site, "platform backup create");
-    let keys = (!view.known.shared.is_empty()).then(|| KeyStore::of(&view));
-    let keyring = keys
-        .context("no edge host has all of the platform's CAs")?
-        .keyring(&site)?;
-    archive::snapshot(&site, &host, &platform)?;
-    let versions = source
-        .spec
-        .catalog
-        .value
-        .releases
-        .iter()
-        .map(|it| it.version.to_string());
-    let header = Header {
-        format: archive::FORMAT,
-        taken: daemon::timestamp::rfc3339(now),
-        record,
-        keys: Shared::ALL
-            .map(|it| (layout::shared(it).to_owned(), keyring.text(it).to_owned()))
-            .into(),
-        bundles: source.bundles.iter().cloned().zip(versions).collect(),
-    };
+    let (host, header) = snapshot(&site, &view, &platform, now)?;
     destination::file(file, |output| {
-        archive::pack(&site, &host, &source.bundles, |it| {
+        archive::pack(&site, &host, &platform.source.bundles, |it| {
             archive::write(output, &recipients.0, &header, it)
         })
     })?;
@@ -225,6 +208,67 @@ pub fn back_up(
         "",
     );
     Ok(())
+}
+
+/// Writes the secrets, both stores and the pool's leases to the recovery file, unless the platform has no broker yet or is being
+/// restored. `without` are the hosts that the run has left out.
+pub(crate) fn update_recovery_file(
+    wanted: &Wanted,
+    file: &RecoveryFile,
+    without: &BTreeSet<String>,
+    environment: &Environment<'_>,
+) -> Result<()> {
+    let mut site = Site::reach_masters(&wanted.spec, environment)?;
+    let masters = wanted.spec.masters.iter();
+    site.disconnect(&Vec::from_iter(
+        masters.filter(|it| without.contains(&it.name)).cloned(),
+    ));
+    site.lock("backup", false)?;
+    let found = wanted.look(&site)?;
+    let view = wanted.view(&found);
+    if state::recorded(&view)?.is_none_or(|record| !record.has_broker() || record.is_restoring) {
+        return Ok(());
+    }
+    let (host, header) = snapshot(&site, &view, &installed(&view)?, SystemTime::now())?;
+    let audit_log = format!("{}/broker/audit-log", layout::STATE);
+    let bulk = [format!("{BACKUPS}/*"), format!("{BUNDLES}/*"), audit_log];
+    file.replace(
+        &header,
+        |text| environment.notice(text),
+        |output, recipients| {
+            archive::pack(&site, &host, &bulk, |it| {
+                archive::write(output, recipients, &header, it)
+            })
+        },
+    )
+}
+
+/// Has the leader's host copy the stores for a backup file. Returns that host, and the file's header.
+fn snapshot(
+    site: &Site<'_>,
+    view: &View<'_>,
+    platform: &Platform,
+    now: SystemTime,
+) -> Result<(String, Header)> {
+    let (record, source) = (platform.record.clone(), &platform.source);
+    let host = leader(site, &record)?;
+    let keys = (!view.known.shared.is_empty()).then(|| KeyStore::of(view));
+    let keyring = keys
+        .context("no edge host has all of the platform's CAs")?
+        .keyring(site)?;
+    archive::snapshot(site, &host, platform)?;
+    let releases = source.spec.catalog.value.releases.iter();
+    let versions = releases.map(|it| it.version.to_string());
+    let header = Header {
+        format: archive::FORMAT,
+        taken: daemon::timestamp::rfc3339(now),
+        record,
+        keys: Shared::ALL
+            .map(|it| (layout::shared(it).to_owned(), keyring.text(it).to_owned()))
+            .into(),
+        bundles: source.bundles.iter().cloned().zip(versions).collect(),
+    };
+    Ok((host, header))
 }
 
 /// On a broker's host: counts a backup file as an off-site backup, unless those are scheduled.
@@ -255,11 +299,15 @@ pub fn offsite_repository(
     directory: Option<&Path>,
 ) -> Result<OffsiteRepository, Error> {
     let spec = &wanted.source()?.spec;
-    let missing = "the platform file has no `backups`: add that section, or name a backup file and its key with --identity";
+    let missing = format!(
+        "the platform file has no `backups`: add that section, or name a backup file and its key, such as the recovery file: \
+         {0}.recovery --identity {0}.recovery.key",
+        wanted.spec.dns.zone
+    );
     let mut config = spec
         .backups
         .as_ref()
-        .ok_or_else(|| Error::Invalid(missing.to_owned()))?
+        .ok_or(Error::Invalid(missing))?
         .value
         .clone();
     if let Some(directory) = directory {

@@ -2,7 +2,7 @@
 
 use super::Phase;
 use crate::model::plan::{Action, Plan, Step, View};
-use crate::model::render::backup::TIMER;
+use crate::model::render::backup::{TIMER, copy_server};
 
 pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();
@@ -26,9 +26,21 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
         }
         if view.spec.backup.is_none() && seen.facts.runs_own(TIMER) {
             let (host, what) = (&seen.host.name, "disable scheduled backups");
-            let reason = "the cluster file has no `backup` section; existing backups are kept";
+            let reason = "the cluster file does not ask for them; existing backups are kept";
             let step = Step::new(phase, host, what, reason, Action::Stop(TIMER));
             plan.steps.push(step);
+        }
+    }
+    for seen in &view.hosts {
+        let unit = agent::backup_copy::UNIT;
+        if seen.facts.runs_own(unit) && copy_server(&view.context(seen)).is_none() {
+            let (host, what) = (
+                &seen.host.name,
+                "stop storing the second copy of the backups",
+            );
+            let reason = "no master sends it here; the existing copy is kept";
+            plan.steps
+                .push(Step::new(phase, host, what, reason, Action::Stop(unit)));
         }
     }
     for step in &mut plan.steps[first..] {

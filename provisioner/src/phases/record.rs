@@ -115,6 +115,34 @@ pub(crate) fn go_back(site: &Site<'_>, version: &str) -> Result<()> {
     Ok(())
 }
 
+/// Gives the masters their list of hosts after etcd has got new members in a restore.
+///
+/// Abandoned masters leave it at once, so that no node guard admits them any longer. If all masters are new, it says what the
+/// workers have: without a list, `apply` would take the cluster for new, and stop at a worker that is down.
+///
+/// # Errors
+/// If a master's list cannot be written.
+pub(crate) fn adopt(site: &Site<'_>, view: &View<'_>) -> Result<()> {
+    let has = |unit| view.workers().any(|seen| seen.facts.has_own(unit));
+    let is_lost = |it: &Record| it.role.is_master() && view.abandoned.contains(&it.name);
+    for master in site.masters() {
+        let mut records = match read(site, master).transpose()? {
+            Some(records) if view.leaving.iter().any(is_lost) => records,
+            None if view.cluster.records.is_empty() && has(render::masters::UNIT) => Records {
+                network_policy: has(render::network_policy::UNIT),
+                ..records(view, &[])
+            },
+            _ => continue,
+        };
+        records
+            .hosts
+            .retain(|it| !(is_lost(it) && view.leaving.contains(it)));
+        let text = serde_json::to_string_pretty(&records)?;
+        write(site, master, path(), &text)?;
+    }
+    Ok(())
+}
+
 /// A master's list of hosts; `None` if the file cannot be read, and an error if it is damaged.
 pub(crate) fn read(site: &Site<'_>, master: &str) -> Option<Result<Records>> {
     let text = site.run(master, &["cat", &path()], "").ok()?;
@@ -180,6 +208,10 @@ fn note(phase: Phase, view: &View<'_>, plan: &mut Plan, besides: &[Record]) {
 
 /// What masters note: the hosts of the file and those besides.
 pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
+    serde_json::to_string_pretty(&records(view, besides)).expect("records are plain values")
+}
+
+fn records(view: &View<'_>, besides: &[Record]) -> Records {
     let mut hosts = Record::all(view.spec);
     hosts.extend(besides.iter().cloned());
     hosts.sort();
@@ -187,7 +219,7 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
     if view.runs_kubernetes() {
         kept.insert(VERSION.to_owned(), release(view));
     }
-    let records = Records {
+    Records {
         hosts,
         kept,
         isolation: view.isolation,
@@ -199,8 +231,7 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
             .chain(view.former_domains())
             .cloned()
             .collect(),
-    };
-    serde_json::to_string_pretty(&records).expect("records are plain values")
+    }
 }
 
 pub(super) fn component(name: &'static str, path: String, text: &str) -> Component {

@@ -57,15 +57,15 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &
         return;
     };
     lease(phase, view, held, plan);
-    if cluster.deletes_unlisted {
-        let is_leaving = |host: &str| view.leaving.iter().any(|it| it.name == host);
-        let is_listed = |host: &str| view.spec.hosts().any(|(_, it)| it.name == host);
-        let former = tokens::hosts(held)
-            .into_iter()
-            .filter(|it| !is_listed(it) && !is_leaving(it));
-        plan.steps
-            .extend(former.map(|host| revocation(phase, host)));
-    }
+    let is_leaving = |host: &str| view.leaving.iter().any(|it| it.name == host);
+    let is_listed = |host: &str| view.spec.hosts().any(|(_, it)| it.name == host);
+    let former = tokens::hosts(held).into_iter().filter(|it| {
+        (cluster.deletes_unlisted || view.abandoned.contains(*it))
+            && !is_listed(it)
+            && !is_leaving(it)
+    });
+    plan.steps
+        .extend(former.map(|host| revocation(phase, host)));
     for seen in &view.hosts {
         let due = tokens::due(held, seen, &view.known);
         if let Some(reason) = due {

@@ -5,7 +5,7 @@ pub(crate) mod transfer;
 use std::collections::BTreeMap;
 
 use agent::storage::jobs::Job;
-use agent::storage::volume::{HELD, PROVISIONER, Store, Volume};
+use agent::storage::volume::{HELD, Inventory, PROVISIONER, Store, Volume};
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
@@ -148,7 +148,7 @@ pub(super) fn plan_repairs(phase: Phase, view: &View<'_>, plan: &mut Plan) {
                     "its transfer was interrupted",
                     VolumeChange::Resume(name),
                 )
-            } else if !stays && volume.copy().is_some() && !volume.is_wanted() {
+            } else if !stays && volume.copy().is_some() && volume.is_obsolete() {
                 (
                     format!("delete the volume {name}"),
                     "its claim and its worker are gone",
@@ -185,12 +185,11 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &VolumeChange) -> Result<
 fn confirm_empty(site: &Site<'_>, host: &str, given_up: &[String]) -> Result<()> {
     let own = site.inventory(host)?;
     let all = site.kube().volumes()?;
-    if let Some(name) = own
-        .unregistered(&all)
-        .find(|name| given_up.iter().all(|it| it != name))
-    {
+    let unlisted = unlisted_data(host, &own, &all, given_up);
+    if let [first, ..] = &unlisted[..] {
         bail!(
-            "a pod uses the volume {name}, whose PersistentVolume was deleted: copy its files and delete the pod, or use --accept-data-loss {host}"
+            "it has data that no PersistentVolume lists, in {}: see `journalctl --unit gatehouse-storage` there, or give each image up, as with --accept-data-loss {first}",
+            unlisted.join(", ")
         );
     }
     for volume in all
@@ -204,11 +203,7 @@ fn confirm_empty(site: &Site<'_>, host: &str, given_up: &[String]) -> Result<()>
             site.advise(Remedy::Retry)
         );
         // An interrupted move has left its old copy here.
-        if own
-            .images
-            .iter()
-            .any(|it| it.volume == volume.name() && !it.is_staged)
-        {
+        if own.images.iter().any(|it| volume.was_moved_from(it)) {
             ensure!(
                 site.inventory(node)
                     .is_ok_and(|it| it.is_mounted(&volume.location)),
@@ -217,6 +212,17 @@ fn confirm_empty(site: &Site<'_>, host: &str, given_up: &[String]) -> Result<()>
         }
     }
     Ok(())
+}
+
+/// The images on a worker that may have the only copy of some writes, and that no move takes along. Pure.
+fn unlisted_data(host: &str, own: &Inventory, all: &[Volume], given_up: &[String]) -> Vec<String> {
+    let needed = own.unlisted(host, all).filter(|(image, volume)| {
+        let name = volume.map_or_else(|| image.volume.clone(), Volume::claim);
+        !volume.is_some_and(|it| it.was_moved_from(image))
+            && !given_up.contains(&name)
+            && !given_up.contains(&image.stem())
+    });
+    needed.map(|(image, _)| image.stem()).collect()
 }
 
 /// Adapts a manifest's storage objects to the cluster, just before they are applied.
@@ -276,4 +282,44 @@ pub(crate) fn empty<'a>(
     numbers
         .into_iter()
         .try_for_each(|(host, numbers)| site.storage(host, &Job::SetAside(numbers)))
+}
+
+#[cfg(test)]
+mod tests {
+    use agent::storage::volume::{Image, MOVED};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_worker_with_an_unlisted_image_leaves_only_if_that_image_is_given_up() {
+        let image = |volume: &str, copy| Image {
+            volume: volume.to_owned(),
+            copy,
+            ..Image::default()
+        };
+        let images = vec![
+            image("deleted", 0),
+            image("superseded", 1),
+            image("newer", 9),
+            image("moved", 1),
+            Image {
+                is_staged: true,
+                ..image("staged", 1)
+            },
+        ];
+        let own = Inventory {
+            images,
+            ..Inventory::default()
+        };
+        let mut all = ["moved", "superseded", "newer"]
+            .map(|name| Volume::new(name, "w2", 5, 1 << 30, json!({})));
+        all[0].object["metadata"]["annotations"][MOVED] = "1 to 5".into();
+        assert_eq!(
+            unlisted_data("w1", &own, &all, &[]),
+            ["deleted.0", "superseded.1", "newer.9"]
+        );
+        let given_up = ["deleted", "superseded.1", "newer.5"].map(str::to_owned);
+        assert_eq!(unlisted_data("w1", &own, &all, &given_up), ["newer.9"]);
+    }
 }

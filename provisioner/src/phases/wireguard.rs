@@ -116,9 +116,12 @@ fn running_sick<'a, 'b>(view: &'a View<'b>) -> impl Iterator<Item = &'a Seen<'b>
     view.sick.iter().filter(|it| it.facts.is_active(UNIT))
 }
 
-/// The key that each node reports, or else the one that a master has for it.
+/// The key that each node reports, or else the one that a master has for it. If all masters are new, the workers' lists count.
 pub(crate) fn known_keys(view: &View<'_>) -> Keys {
-    let lists = Vec::from_iter(view.masters().filter_map(|it| keys(it.facts)));
+    let mut lists = Vec::from_iter(view.masters().filter_map(|it| keys(it.facts)));
+    if lists.is_empty() {
+        lists.extend(view.workers().filter_map(|it| keys(it.facts)));
+    }
     let mut claims = Vec::from_iter(view.peers.iter().map(|peer| {
         let stored = lists.iter().find_map(|it| it.get(&peer.name).copied());
         let seen = view.inspected().find(|it| it.host.name == peer.name);

@@ -127,6 +127,7 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
     // They may be there from when the file asked for them.
     for unit in [
         backup::TIMER,
+        agent::backup_copy::UNIT,
         nodeguard::UNIT,
         registrar::UNIT,
         render::network_policy::UNIT,

@@ -1,5 +1,6 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
+mod default_backup;
 mod domains;
 pub(crate) mod enrolment;
 mod facts;
@@ -12,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use agent::call::Call;
 use agent::facts::{Facts, Query};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
@@ -21,7 +23,9 @@ use config::guard::InboundMode;
 use linking::capability::Capability;
 pub(crate) use sick_workers::Assessment;
 
-use crate::host::environment::Event;
+use self::default_backup::GeneratedKey;
+pub(crate) use self::default_backup::Manager;
+use crate::host::environment::{Environment, Event};
 use crate::host::inventory;
 use crate::host::site::Site;
 use crate::model::bundle::{Bundle, Checked, Linkage};
@@ -30,7 +34,7 @@ use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::{Action, ClusterPart, Plan, Step, View, ViewPart, isolation, view};
 use crate::model::problem::{Code, Owner, Problem};
-use crate::model::recipients;
+use crate::model::render::backup::RECIPIENTS;
 use crate::model::render::ingress::old_pods;
 use crate::model::render::platform::Source;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
@@ -60,6 +64,8 @@ pub struct Wanted {
     peers: Vec<Peer>,
     /// The hosts of an earlier `cluster.yaml` that the operator has named.
     previous: Vec<Record>,
+    /// The key of the default backups, if this machine has none.
+    generated_key: Option<GeneratedKey>,
     /// The rest of `platform.yaml`.
     pub(crate) platform: Option<Arc<Source>>,
 }
@@ -76,17 +82,29 @@ pub(crate) struct Found {
     inventory: Vec<Record>,
     now_ms: i64,
     checked: Checked,
+    /// The masters' recipients, which take the place of a generated key.
+    recipients: Option<String>,
 }
 
 impl Wanted {
-    /// Reads `cluster.yaml` and the bundle's manifest; `bundle` counts before the one that the file names.
+    /// Reads `cluster.yaml` and the bundle's manifest; `bundle` counts before the one that the file names. A file without `backup`
+    /// gets the default backups only if their key, `NAME.backup.pub` or `NAME.backup.key`, is beside it: the library generates none.
     ///
     /// # Errors
     /// Everything that is wrong with the file; a bundle that cannot be read, lacks something, or holds versions that do
     /// not go together.
     pub fn read(file: &Path, bundle: Option<&Path>) -> Result<Self, Error> {
+        Self::read_for(Manager::Library, file, bundle)
+    }
+
+    /// As [`Wanted::read`], with that manager's default for `backup`.
+    pub(crate) fn read_for(
+        manager: Manager,
+        file: &Path,
+        bundle: Option<&Path>,
+    ) -> Result<Self, Error> {
         let text = read_as(file, |text, _| Ok(text.to_owned())).map_err(Error::invalid)?;
-        Self::parse(&text, file, bundle)
+        Self::parse_for(manager, &text, file, bundle)
     }
 
     /// As [`Wanted::read`], from the text of `cluster.yaml`. `file` need not exist: errors name it, and relative paths are
@@ -95,11 +113,21 @@ impl Wanted {
     /// # Errors
     /// As [`Wanted::read`].
     pub fn parse(text: &str, file: &Path, bundle: Option<&Path>) -> Result<Self, Error> {
+        Self::parse_for(Manager::Library, text, file, bundle)
+    }
+
+    /// As [`Wanted::parse`], with that manager's default for `backup`.
+    pub(crate) fn parse_for(
+        manager: Manager,
+        text: &str,
+        file: &Path,
+        bundle: Option<&Path>,
+    ) -> Result<Self, Error> {
         let spec = ClusterSpec::parse(text, file)
             .map_err(|errors| Error::Invalid(errors.report().trim_end().to_owned()))?;
         render::addons::check_switches(&spec)
             .map_err(|it| Error::Invalid(format!("{}: {it}", file.display())))?;
-        Self::new(spec, text.to_owned(), bundle).map_err(Error::invalid)
+        Self::new(manager, spec, text.to_owned(), file, bundle).map_err(Error::invalid)
     }
 
     /// Checks the spec's bundle, whether or not its other files can be read.
@@ -107,22 +135,40 @@ impl Wanted {
         Self::with_texts(spec.clone(), Texts::default(), None).map(drop)
     }
 
-    fn new(spec: ClusterSpec, cluster: String, bundle: Option<&Path>) -> Result<Self> {
-        let recipients = match &spec.backup {
-            Some(backup) => recipients::read(&backup.recipients)?,
-            None => String::new(),
-        };
+    fn new(
+        manager: Manager,
+        mut spec: ClusterSpec,
+        cluster: String,
+        file: &Path,
+        bundle: Option<&Path>,
+    ) -> Result<Self> {
+        let (recipients, generated_key) = default_backup::complete(&mut spec, file, manager)?;
         let pull_ca = spec.image_pulls.ca.as_deref().map(pki::read_ca);
-        let pull_ca = pull_ca.transpose()?.unwrap_or_default();
-        Self::with_texts(
-            spec,
-            Texts {
-                cluster,
-                recipients,
-                pull_ca,
-            },
-            bundle,
-        )
+        let texts = Texts {
+            cluster,
+            recipients,
+            pull_ca: pull_ca.transpose()?.unwrap_or_default(),
+        };
+        let mut wanted = Self::with_texts(spec, texts, bundle)?;
+        let lacks_copies = |binary| wanted.bundle.binary_lacks(binary, Capability::BackupCopies);
+        wanted.stack.copies_backups = wanted.spec.backup.is_some()
+            && manager != Manager::Broker
+            && !lacks_copies("provisioner")
+            && !lacks_copies(wanted.stack.agent());
+        wanted.generated_key = generated_key;
+        Ok(wanted)
+    }
+
+    /// Saves the key of the default backups, if it is new and this view's plan gives it to the masters.
+    pub(crate) fn save_backup_key(
+        &self,
+        view: &View<'_>,
+        environment: &Environment<'_>,
+    ) -> Result<()> {
+        let key = self.generated_key.as_ref();
+        key.map_or(Ok(()), |key| {
+            key.save_if_used(&view.texts.recipients, environment)
+        })
     }
 
     fn with_texts(spec: ClusterSpec, texts: Texts, bundle: Option<&Path>) -> Result<Self> {
@@ -154,6 +200,7 @@ impl Wanted {
         stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
         stack.supports_volume_snapshots =
             !bundle.binary_lacks(stack.agent(), Capability::VolumeSnapshots);
+        stack.supports_volume_quota = !bundle.binary_lacks(stack.agent(), Capability::VolumeQuota);
         stack.supports_egress_proxy = !bundle.binary_lacks(stack.agent(), Capability::EgressProxy);
         stack.supports_ingress_guard =
             !bundle.binary_lacks(stack.agent(), Capability::IngressGuard);
@@ -199,6 +246,7 @@ impl Wanted {
             images: BTreeMap::new(),
             texts: Texts::default(),
             previous: Vec::new(),
+            generated_key: None,
             platform: None,
             spec,
             bundle,
@@ -297,6 +345,11 @@ impl Wanted {
                 let mut query = planner::query(&self.context(&any, role, host), &self.items);
                 query.ports = preflight::ports(role);
                 query.commands.extend(libraries.clone());
+                if role.is_master() && self.generated_key.is_some() {
+                    query
+                        .commands
+                        .insert(RECIPIENTS.to_owned(), Call::File(RECIPIENTS.to_owned()));
+                }
                 (host.name.clone(), query)
             })
             .collect();
@@ -305,6 +358,14 @@ impl Wanted {
             _ => None,
         };
         let mut found = self.ask(site, &queries)?;
+        // A worker could add a response that it was not asked for.
+        let masters = self
+            .spec
+            .masters
+            .iter()
+            .filter_map(|it| found.facts.get(&it.name));
+        found.recipients =
+            default_backup::installed_recipients(masters).filter(|_| self.generated_key.is_some());
         let facts = &found.facts;
         let current = facts.values().find_map(state::addons::current_of);
         let mut stack = self.stack_of(current.or_else(|| ingress::installed(facts)));
@@ -363,6 +424,7 @@ impl Wanted {
             inventory: [&self.previous[..], &known].concat(),
             checked: environment.state.checked(),
             domains: Vec::new(),
+            recipients: None,
             // The caller derives the real part from the facts.
             part: ClusterPart::default().into(),
         })
@@ -465,6 +527,9 @@ impl Wanted {
         view.target.clone_from(&found.target);
         view.part.clone_from(&found.part);
         view.texts.clone_from(&self.texts);
+        if let Some(recipients) = &found.recipients {
+            view.texts.recipients.clone_from(recipients);
+        }
         view.identity.clone_from(&found.identity);
         view.inventory.clone_from(&found.inventory);
         if self.platform.is_some() {

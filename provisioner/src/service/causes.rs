@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use broker::model::failure::{Failure, FailureKind};
 
+use super::locks::RefusedLock;
 use crate::model::plan::Action;
 use crate::model::problem::Code;
 use crate::operations::{Error, Event};
@@ -46,7 +47,7 @@ impl Causes {
         }
     }
 
-    pub(super) fn failure(&self, error: &Error) -> Failure {
+    pub(super) fn failure(&self, error: &Error, refused_locks: &[RefusedLock]) -> Failure {
         if let Some(refusal) = &self.refusal {
             return refusal.clone();
         }
@@ -54,7 +55,15 @@ impl Causes {
             (Error::Incomplete { .. }, Some(blocked)) => blocked,
             _ => error,
         };
-        let of = |kind| Failure::new(kind, error.to_string());
+        // A locked worker is skipped, so its lock shows as an unavailable worker or as unfinished work.
+        let lock = match error {
+            Error::Locked(_) | Error::Unreachable(_) => refused_locks.last(),
+            Error::Incomplete { skipped, .. } => refused_locks
+                .iter()
+                .find(|it| skipped.contains_key(&it.host)),
+            _ => None,
+        };
+        let of = |kind| Failure::new(kind, error.to_string()).held_by(lock.map(|it| it.holder));
         match error {
             Error::Invalid(_) => of(FailureKind::Invalid),
             Error::Preflight(_) if self.failed.is_subset(&self.unreachable) => {
@@ -86,7 +95,41 @@ impl Causes {
 
 #[cfg(test)]
 mod tests {
+    use broker::model::failure::LockHolder;
+
     use super::*;
+
+    #[test]
+    fn a_refused_lock_explains_only_the_errors_that_it_can_cause() {
+        let holder = LockHolder::Broker;
+        let refused = [RefusedLock {
+            host: "worker-2".to_owned(),
+            holder,
+        }];
+        let skipping = |host: &str| Error::Incomplete {
+            skipped: [(host.to_owned(), String::new())].into(),
+            is_rest_done: true,
+            message: String::new(),
+        };
+        for (error, kind, expected) in [
+            (
+                Error::Locked(String::new()),
+                FailureKind::Locked,
+                Some(holder),
+            ),
+            (
+                Error::Unreachable(String::new()),
+                FailureKind::Unreachable,
+                Some(holder),
+            ),
+            (skipping("worker-2"), FailureKind::Incomplete, Some(holder)),
+            (skipping("worker-3"), FailureKind::Incomplete, None),
+            (Error::StepFailed(String::new()), FailureKind::Step, None),
+        ] {
+            let failure = Causes::default().failure(&error, &refused);
+            assert_eq!((failure.kind, failure.lock_holder()), (kind, expected));
+        }
+    }
 
     #[test]
     fn a_dead_worker_is_not_blamed_for_the_failed_check_of_a_spare_or_a_bundle() {
@@ -96,7 +139,7 @@ mod tests {
             causes.note(&Event::Unreachable("dead"));
             causes.note(&Event::Unreachable("off"));
             causes.note(&Event::PreflightFailed { blockers, unfit });
-            let failure = causes.failure(&Error::Preflight(blockers.to_vec()));
+            let failure = causes.failure(&Error::Preflight(blockers.to_vec()), &[]);
             format!("{:?} {}", failure.kind, failure.nodes.join(" "))
         };
         assert_eq!(

@@ -44,9 +44,19 @@ pub(super) fn of<'a>(
             .filter(|(name, role)| **role == wanted && cluster.is_up(wanted, name) == Some(false));
         down.map(|(&name, _)| name.clone()).collect()
     };
-    let claims = nodes
-        .iter()
-        .map(|(&name, &role)| Some((name.clone(), cluster.bound_claims(role, name)?)));
+    let claims = nodes.iter().map(|(&name, &role)| {
+        let mut claims = cluster.bound_claims(role, name)?;
+        claims.extend(
+            status
+                .volumes
+                .unlisted
+                .get(name)
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
+        Some((name.clone(), claims))
+    });
 
     let blockers = status.pending.as_ref().map_or(&[][..], |it| &it.blockers);
     let of_operator = status

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use broker::driver::{Context, NodeFacts, Target};
-use broker::model::failure::Failure;
+use broker::model::failure::{Failure, FailureKind};
 
 use super::causes::Causes;
+use super::locks::{BrokerTransport, RefusedLocks};
 use super::{Provisioner, Workspace};
 use crate::model::plan::Phase;
 use crate::operations::{self, Client, Environment, Error, Event, Proposal, RemovalGate};
@@ -48,6 +49,18 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// As [`Session::run`]. An [`Error::Invalid`] is a rejection, whose message the tenant reads.
+    pub(super) fn run_for_tenant<T>(
+        self,
+        operation: impl FnOnce(&Environment<'_>) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let result = self.run(|environment| match operation(environment) {
+            Err(Error::Invalid(message)) => Ok(Err(message)),
+            result => result.map(Ok),
+        })?;
+        result.map_err(|it| Failure::new(FailureKind::Rejected, it))
+    }
+
     pub(super) fn run<T>(
         self,
         operation: impl FnOnce(&Environment<'_>) -> Result<T, Error>,
@@ -69,9 +82,15 @@ impl<'a> Session<'a> {
             let verdict = context.confirm_removal(removal.host, &facts);
             Ok(verdict.inspect_err(|it| held().causes.refusal = Some(it.clone()))?)
         });
+        let refused_locks = RefusedLocks::default();
+        let transport = BrokerTransport {
+            inner: self.client,
+            refused: Arc::clone(&refused_locks),
+        };
         let environment = Environment {
             target: operations::Target::Ordered(self.cluster.to_owned()),
-            cancel: Arc::clone(context.cancelled()).into(),
+            cancel: operations::CancelToken::from(Arc::clone(context.cancelled()))
+                .with_backup_repair(context.backup_repair()),
             events: Box::new(|event| {
                 log(self.cluster, event);
                 if let Some(text) = held().note(event) {
@@ -92,14 +111,15 @@ impl<'a> Session<'a> {
             resize: Some(Box::new(|host| Ok(context.resize(&host.name)?))),
             confirm_removal: self.confirms_removals.then_some(gate),
             generation: Some(self.generation),
-            ..Environment::new(self.client, holder, self.workspace.state.clone())
+            ..Environment::new(transport, holder, self.workspace.state.clone())
         };
         operation(&environment).map_err(|error| {
             // Other steps continue after a failure. The broker takes the last report for the step that failed.
             if let Some(phase) = held().failed_phase {
                 context.progress(activity(phase));
             }
-            held().causes.failure(&error)
+            let refused_locks = refused_locks.lock().unwrap_or_else(PoisonError::into_inner);
+            held().causes.failure(&error, &refused_locks)
         })
     }
 }

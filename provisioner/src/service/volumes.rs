@@ -1,5 +1,6 @@
 //! The broker's backups, and what its tenants ask of their volumes.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -12,14 +13,15 @@ use daemon::timestamp::unix_seconds;
 use tenant_api::PointSelector;
 
 use super::session::Session;
-use super::{Provisioner, millis, wanted};
+use super::{Provisioner, millis, superseded, wanted};
 use crate::backup::volumes::{names, points};
 use crate::operations::backup::{
     self, BackupOptions, Destination, Recipients, Retention, SharedQuota, VolumeBackup,
     VolumeOptions, VolumeOutcome, VolumesOutcome,
 };
 use crate::operations::{
-    self, ClaimRestore, ClaimRestoreOptions, Environment, Error, VolumeTarget, Wanted,
+    self, ClaimRestore, ClaimRestoreOptions, Environment, Error, PointFile, RestoreOptions,
+    VolumeTarget, Wanted,
 };
 use crate::phases::volumes::transfer::replace::UndoPolicy;
 
@@ -29,12 +31,36 @@ const MAX_REQUESTED_POINTS: u64 = 200;
 impl Provisioner {
     /// The volumes in the cluster's newest backup. One that cannot be read has none, so their worker is held.
     pub(super) fn backed_up_volumes(&self, target: &Target) -> Option<VolumeBackup> {
-        backup::volumes_of(target.backup.as_ref()?, &self.config.backups.key, None).ok()?
+        let in_file = backup::volumes_of(target.backup.as_ref()?, &self.config.backups.key, None);
+        in_file.ok()?.or_else(|| self.points_without_file(target))
+    }
+
+    /// The restore points that were taken before any backup file had their password.
+    fn points_without_file(&self, target: &Target) -> Option<VolumeBackup> {
+        let passwords = Vec::from_iter(self.key.volume_passwords(&target.name));
+        points::open_with(&self.volume_directory(&target.name), &passwords)
+    }
+
+    /// A copy of a restore's backup file with the password of the newer restore points, if that file lacks it.
+    pub(super) fn file_with_password(
+        &self,
+        target: &Target,
+        options: &RestoreOptions<'_>,
+    ) -> Result<Option<PointFile>, Error> {
+        if !options.uses_newest_points
+            || backup::volumes_of(options.backup, options.identity, None)?.is_some()
+        {
+            return Ok(None);
+        }
+        let volumes = self.points_without_file(target);
+        Ok(volumes
+            .map(|it| PointFile::with_volumes(options, it))
+            .transpose()?)
     }
 
     /// The same, with their newest restore points.
     pub(super) fn newest_volumes(&self, target: &Target) -> Option<VolumeBackup> {
-        backup::with_newest_points(self.backed_up_volumes(target)?).ok()
+        points::newest_of_current(self.backed_up_volumes(target)?).ok()
     }
 
     pub(super) fn back_up(
@@ -45,7 +71,7 @@ impl Provisioner {
         context: &dyn Context,
     ) -> Result<BackupReport, Failure> {
         let wanted = wanted(target)?;
-        if file.is_none() && !rules.is_only_snapshots {
+        if file.is_none() && !rules.is_only_snapshots && !target.is_being_deleted {
             self.check_daily_limit(target, MAX_REQUESTED_POINTS)?;
         }
         // `file` moves into the cluster's directory once it is verified.
@@ -58,16 +84,18 @@ impl Provisioner {
             previous: self
                 .backed_up_volumes(target)
                 .or_else(|| Some(VolumeBackup::unused(self.key.volume_password(&target.name)))),
-            is_final: target.is_being_deleted && file.is_some(),
+            is_final: target.is_being_deleted,
             shared_quota: Some(shared_quota(rules)),
             keeps_all: rules.keeps_all,
             is_only_snapshots: rules.is_only_snapshots,
         };
-        let outcome = Session::open(self, target, context)?.run(|environment| {
-            let Some(file) = file else {
-                return backup::create_point(&wanted.spec, options, environment);
+        let (outcome, unsaved) = Session::open(self, target, context)?.run(|environment| {
+            let result = match file {
+                Some(file) => {
+                    self.write_backup(target, &wanted, file, options, environment, context)
+                }
+                None => backup::create_point(&wanted.spec, options, environment),
             };
-            let result = self.write_backup(target, &wanted, file, options, environment, context);
             // If this fails too, a repair starts kubelet.
             if result.is_err()
                 && target.is_being_deleted
@@ -75,12 +103,16 @@ impl Provisioner {
             {
                 tracing::warn!(cluster = target.name, %error, "cannot start the pods again");
             }
-            result
+            let (outcome, mut unsaved) = (result?, BTreeMap::new());
+            if target.is_being_deleted && file.is_none() {
+                unsaved = superseded::lacking_from(&outcome, &wanted.spec, environment)?;
+            }
+            Ok((outcome, unsaved))
         })?;
         for error in outcome.failures() {
             tracing::warn!(cluster = target.name, error, "a backup is incomplete");
         }
-        Ok(report(outcome))
+        Ok(report(outcome, unsaved))
     }
 
     fn write_backup(
@@ -177,11 +209,7 @@ impl Provisioner {
                 )
             }
         };
-        let result = Session::open(self, target, context)?.run(|it| match change(it) {
-            Err(Error::Invalid(message)) => Ok(Err(message)),
-            result => result.map(Ok),
-        })?;
-        result.map_err(|it| Failure::new(FailureKind::Rejected, it))
+        Session::open(self, target, context)?.run_for_tenant(change)
     }
 
     pub(super) fn list_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure> {
@@ -214,12 +242,12 @@ impl Provisioner {
         Ok(())
     }
 
-    fn volume_directory(&self, cluster: &str) -> PathBuf {
+    pub(super) fn volume_directory(&self, cluster: &str) -> PathBuf {
         VolumeBackup::directory_in(&self.config.backups.directory.join(cluster), cluster)
     }
 }
 
-fn shared_quota(rules: &BackupRules) -> SharedQuota {
+pub(super) fn shared_quota(rules: &BackupRules) -> SharedQuota {
     SharedQuota {
         bytes: rules.quota_bytes,
         used_elsewhere: rules.used_elsewhere,
@@ -227,7 +255,7 @@ fn shared_quota(rules: &BackupRules) -> SharedQuota {
     }
 }
 
-fn report(outcome: VolumesOutcome) -> BackupReport {
+fn report(outcome: VolumesOutcome, unsaved: BTreeMap<String, Vec<String>>) -> BackupReport {
     let result = |it: &VolumeOutcome| VolumeResult {
         claim: it.claim.clone(),
         taken: it.taken.as_deref().and_then(millis),
@@ -244,5 +272,6 @@ fn report(outcome: VolumesOutcome) -> BackupReport {
             .map(|it| it.display().to_string())
             .collect(),
         was_repaired: outcome.was_repaired,
+        unsaved,
     }
 }

@@ -356,6 +356,10 @@ impl Keeper {
 }
 
 /// Removes what was kept for configurations that are no more: nobody else would remove their keys.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "they are copies of configurations"
+)]
 fn forget_others(folder: &Path) {
     let siblings = folder.parent().map(fs::read_dir);
     for other in siblings.into_iter().flatten().flatten().flatten() {

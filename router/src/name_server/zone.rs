@@ -6,12 +6,12 @@ pub(super) mod tests;
 use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use config::router::{ServedZone, ZoneRouter};
+use config::router::{CaaProperty, RecordKind, ServedZone, StaticRecord, ZoneRouter};
 use hickory_resolver::proto::ProtoError;
 use hickory_resolver::proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
 };
-use hickory_resolver::proto::rr::rdata::{HINFO, NS, SOA, TXT};
+use hickory_resolver::proto::rr::rdata::{CAA, HINFO, NS, SOA, TXT};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_resolver::proto::serialize::binary::BinDecodable;
 use registry_client::hex::to_hex;
@@ -66,6 +66,8 @@ pub(super) struct Zone {
     readiness: Name,
     /// The readiness records that the disabled routers ask for.
     disabled: Vec<Name>,
+    /// The operator's own records.
+    added: Vec<(Name, RData)>,
     ttl: u32,
 }
 
@@ -105,6 +107,9 @@ impl Zone {
             readiness: Name::from_ascii(format!("_ready.{apex}"))?,
             disabled: disabled
                 .map(|router| readiness_name(config, router))
+                .collect::<Result<_, _>>()?,
+            added: (config.records.iter())
+                .map(|record| static_record(record, &apex))
                 .collect::<Result<_, _>>()?,
             apex,
             soa,
@@ -163,7 +168,10 @@ impl Zone {
         if is_transfer || query.query_class() != DNSClass::IN || !self.apex.zone_of(name) {
             return ResponseCode::Refused;
         }
-        let (ttl, values) = self.records(name, kind, state);
+        let (ttl, mut values) = self.records(name, kind, state);
+        let added = self.added.iter();
+        let added = added.filter(|it| it.0 == *name && it.1.record_type() == kind);
+        values.extend(added.map(|it| it.1.clone()));
         let is_challenge = kind == RecordType::TXT
             && name
                 .iter()
@@ -253,6 +261,26 @@ impl Zone {
             _ => (self.ttl, Vec::new()),
         }
     }
+}
+
+fn static_record(record: &StaticRecord, apex: &Name) -> Result<(Name, RData), ProtoError> {
+    let name = match record.name.as_str() {
+        "@" => apex.clone(),
+        labels => Name::from_ascii(format!("{labels}.{apex}"))?,
+    };
+    let data = match record.kind {
+        RecordKind::Txt => {
+            let text = TXT::try_new([record.value.as_bytes()].into_iter());
+            RData::TXT(text.map_err(|_| "invalid TXT record")?)
+        }
+        RecordKind::Caa => {
+            let property = CaaProperty::parse(&record.value).ok_or("invalid CAA record")?;
+            let mut caa = CAA::new_issue(property.is_critical, None, Vec::new());
+            (caa.tag, caa.value) = (property.tag.to_owned(), property.value.into());
+            RData::CAA(caa)
+        }
+    };
+    Ok((name, data))
 }
 
 /// Leaves out the glue and then all records, until the response fits.

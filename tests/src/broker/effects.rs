@@ -22,10 +22,14 @@ type Outcome<T = Value> = Result<T, Value>;
 
 pub(super) fn run(call: &Call<'_>) -> Outcome {
     let (cluster, pid) = (call.cluster.to_owned(), call.request["pid"].as_u64());
-    // Backups run beside all else, but not while a cluster is restored or destroyed.
+    // Backups run beside all else, but not while a cluster or its volumes are restored, or it is destroyed. A restore of the control
+    // plane alone leaves the workers running.
     let lanes: &[Lane] = match call.verb {
-        Verb::Apply | Verb::Maintain | Verb::Check => &[Lane::Changes],
+        Verb::Check => &[Lane::Changes],
+        Verb::Apply | Verb::Maintain => &[Lane::Changes, Lane::HostLocks],
+        Verb::RestoreVolumes => &[Lane::Backups, Lane::HostLocks],
         Verb::Backup => &[Lane::Backups],
+        Verb::Restore if call.request["target"]["valid_bindings"].is_array() => &[Lane::Changes],
         Verb::Restore | Verb::Destroy => &[Lane::Changes, Lane::Backups],
         _ => &[],
     };
@@ -42,7 +46,9 @@ pub(super) fn run(call: &Call<'_>) -> Outcome {
     drop(state);
     let outcome = call.perform();
     let busy = &mut call.world.state().busy;
-    busy.retain(|(name, _), other| *name != cluster || Some(*other) != pid);
+    busy.retain(|(name, lane), other| {
+        *name != cluster || !lanes.contains(lane) || Some(*other) != pid
+    });
     outcome
 }
 
@@ -62,6 +68,7 @@ impl Call<'_> {
             Verb::Check => self.check(),
             Verb::Backup => self.backup(),
             Verb::Restore => self.restore(),
+            Verb::RestoreVolumes => self.installed().map(|_| json!([])),
             Verb::Destroy => self.destroy(),
             Verb::Purge => Ok(Value::Null),
             Verb::Grant | Verb::Revoke => self.credentials(),
@@ -330,7 +337,12 @@ impl Call<'_> {
     }
 
     fn backup(&self) -> Outcome {
-        self.contact(&self.spec("file")?.masters[0].name)?;
+        let spec = self.spec("file")?;
+        if self.request["file"].is_null() {
+            // A restore point needs no master, and the simulated volumes have no backups.
+            return Ok(Value::Null);
+        }
+        self.contact(&spec.masters[0].name)?;
         let write = |text: &str| {
             fs::write(self.text("file"), text).map_err(|it| failure("step", &it.to_string()))
         };
@@ -346,7 +358,12 @@ impl Call<'_> {
             return Err(self.violation(&mut self.world.state(), "the backup is unusable"));
         };
         saved.nodes.clear();
-        saved.credentials.clear();
+        let valid = self.request["target"]["valid_bindings"].as_array();
+        let is_valid = |name: &String| valid.is_some_and(|all| all.contains(&json!(name)));
+        saved.credentials.retain(|name, _| is_valid(name));
+        if valid.is_some() {
+            self.world.state().clusters.remove(self.cluster);
+        }
         self.apply(Some(saved))
     }
 

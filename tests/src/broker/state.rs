@@ -22,6 +22,8 @@ pub enum Verb {
     Check,
     Backup,
     Restore,
+    #[serde(rename = "restore-volumes")]
+    RestoreVolumes,
     Destroy,
     Purge,
     Grant,
@@ -33,6 +35,7 @@ pub enum Verb {
 pub(super) enum Lane {
     Changes,
     Backups,
+    HostLocks,
 }
 
 /// Everything that a test can inspect or change.

@@ -54,6 +54,8 @@ pub enum Action {
     Proceed,
     /// Fails the call with this `FailureKind`, such as `step` or `no-capacity`.
     Fail(&'static str),
+    /// Fails the call on a lock of this `LockHolder`: `broker` or `operator`.
+    Locked(&'static str),
     /// Waits until the hook is dropped or the call is cancelled.
     Wait,
     /// As [`Action::Wait`], while the broker's task runs this shell script again and again, as the provisioner runs restic.
@@ -129,7 +131,8 @@ impl World {
         self.before(verb, cluster, Action::Wait)
     }
 
-    fn before(&self, verb: Verb, cluster: &str, action: Action) -> Hook {
+    /// Applies `action` to such calls before their effect. An empty name stands for all clusters.
+    pub fn before(&self, verb: Verb, cluster: &str, action: Action) -> Hook {
         let cluster = cluster.to_owned();
         self.hook(move |step| {
             let is_meant = step.verb == verb && (cluster.is_empty() || step.cluster == cluster);
@@ -165,7 +168,7 @@ impl World {
         if self.brokers.fetch_sub(1, Ordering::SeqCst) == 1 {
             // A backup that is being written makes the removal fail.
             until("the world's files are removed", || {
-                std::fs::remove_dir_all(self.directory()).ok()
+                crate::folder::remove(self.directory()).ok()
             });
         }
     }
@@ -227,6 +230,11 @@ impl Call<'_> {
             drop(rule);
             if let Action::Fail(kind) = action {
                 return Err(failure(kind, "injected by the test"));
+            }
+            if let Action::Locked(holder) = action {
+                let mut locked = failure("locked", "a lock of the test");
+                locked["lock_holder"] = json!(holder);
+                return Err(locked);
             }
             while action != Action::Proceed && weak.strong_count() > 0 {
                 self.check_cancelled()?;

@@ -189,7 +189,7 @@ impl Bundle {
             lock.lock()?;
             let _ = fs::remove_file(&stamp);
             if folder.exists() {
-                fs::remove_dir_all(&folder)?;
+                crate::folder::remove(&folder)?;
             }
             sources.pack(&folder)?;
             fs::write(&stamp, &wanted)?;

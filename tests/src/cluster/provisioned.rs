@@ -63,6 +63,15 @@ pub struct ClusterPlan {
 }
 
 impl ClusterPlan {
+    /// One with the default backups, which the others decline.
+    #[must_use]
+    pub fn with_default_backups(masters: usize, workers: usize) -> Self {
+        Self {
+            more: "#backup: none\n".to_owned(),
+            ..Self::new(masters, workers)
+        }
+    }
+
     /// One that containerd runs, and that has nothing else to itself.
     #[must_use]
     pub fn new(masters: usize, workers: usize) -> Self {
@@ -224,6 +233,10 @@ impl Site {
             serde_json::to_string(&self.bundle)?,
             plan.more,
         );
+        // A timer's backup in the middle of a scenario would add snapshots and pauses. Earlier releases have no default to decline.
+        if !plan.more.contains("backup:") && self.program.is_none() {
+            text += "backup: none\n";
+        }
         for (field, letter, count) in [
             ("masters", 'm', plan.masters),
             ("workers", 'w', plan.workers),

@@ -301,7 +301,7 @@ impl Cluster {
         }
         for (index, member) in self.members.iter().enumerate() {
             let data = self.folder.join(format!("etcd-{}.data", name(index)));
-            std::fs::remove_dir_all(&data)?;
+            crate::folder::remove(&data)?;
             let Some(saved) = saved else { continue };
             Tool::new("etcdctl")
                 .environment("ETCDCTL_API", "3")
@@ -348,7 +348,7 @@ impl Cluster {
                 self.etcdctl(step).is_ok()
             })?;
         }
-        std::fs::remove_dir_all(self.folder.join(format!("etcd-{name}.data")))?;
+        crate::folder::remove(self.folder.join(format!("etcd-{name}.data")))?;
         let place = self.members[index].place.clone();
         let mut arguments = self.arguments.clone();
         // The last one counts.

@@ -208,7 +208,6 @@ fn invalid_input_is_rejected_and_odd_ids_are_text() {
             with("parameters", json!({"size": "large"})),
             "small or medium",
         ),
-        (with("context", json!("x".repeat(65_536))), "64 KiB"),
     ] {
         let target = "/v2/service_instances/a?accepts_incomplete=true";
         let response = api.exchange("PUT", target, &body).unwrap();
@@ -223,6 +222,32 @@ fn invalid_input_is_rejected_and_odd_ids_are_text() {
         api.create(id, "single");
     }
     assert_eq!(broker.world.state().clusters.len(), 5);
+}
+
+#[test]
+fn a_body_above_the_limit_gets_413_from_both_apis() {
+    const LIMIT: usize = 64 * 1024;
+    let broker = Broker::start(json!({}));
+    let (api, user) = (broker.client(), broker.log_in("acme"));
+    let instance = "/v2/service_instances/a?accepts_incomplete=true";
+    for (client, method, target) in [
+        (&api, "PUT", instance),
+        (&api, "PATCH", instance),
+        (&api, "PUT", "/v2/service_instances/a/service_bindings/b"),
+        (&user, "PUT", "/v1/accounts/acme/clusters/a"),
+        (&broker.visitor(), "POST", "/v1/login/password"),
+    ] {
+        let send = |bytes| {
+            client.disconnect();
+            client.exchange(method, target, &" ".repeat(bytes)).unwrap()
+        };
+        assert_eq!(send(LIMIT).status, 400, "{target}");
+        let response = send(LIMIT + 1);
+        assert_eq!(response.status, 413, "{target}");
+        let body: Value = serde_json::from_str(&response.text()).unwrap();
+        let expected = "the request's body is larger than the limit of 64 KiB: send less";
+        assert_eq!(body, json!({"description": expected}));
+    }
 }
 
 #[test]

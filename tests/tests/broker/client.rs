@@ -223,14 +223,15 @@ fn a_clusters_text_cannot_steer_the_terminal_or_forge_a_line() {
         .state()
         .host(id.as_str().unwrap(), "worker-2")
         .is_down = true;
-    let script = "gatehouse show shop; gatehouse volume list shop";
-    let text = until("the claim", || {
-        Some(machine.ok(script)).filter(|it| it.matches("forged").count() == 2)
-    });
-    assert!(
-        !text.contains(['\x1b', '\u{202e}']) && !text.contains("\nforged"),
-        "{text}"
-    );
+    for command in ["gatehouse show shop", "gatehouse volume list shop"] {
+        let text = until("the claim", || {
+            Some(machine.ok(command)).filter(|it| it.contains("forged"))
+        });
+        assert!(
+            !text.contains(['\x1b', '\u{202e}']) && !text.contains("\nforged"),
+            "{text}"
+        );
+    }
 }
 
 #[test]

@@ -91,7 +91,12 @@ fn list_and_status_show_the_clusters_and_what_needs_attention() {
         .create("shop", "clustered");
     let blog = broker.client().as_tenant("globex").create("blog", "single");
     settle(&broker, 2);
-    let listed = expect(&broker, &["list"], 0, &[&shop, &blog, "backup in 24 hours"]);
+    let listed = expect(
+        &broker,
+        &["list"],
+        0,
+        &[&shop, &blog, "backup in 15 minutes"],
+    );
     assert_eq!(listed.lines().count(), 3);
     let listed = fleet(&broker, &["list", "--tenant", "acme", "--json"]).stdout;
     let listed: Value = serde_json::from_str(&listed).unwrap();

@@ -146,6 +146,50 @@ fn a_binding_is_issued_rotated_and_revoked_and_its_token_is_never_stored() {
 }
 
 #[test]
+fn an_applications_binding_does_not_expire() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "single");
+    let mut body = api.order("single", json!({}));
+    api.request("PUT", "a/service_bindings/key", &body)
+        .expect(201);
+    body["bind_resource"] = json!({"app_guid": "shop"});
+    let binding = api
+        .request("PUT", "a/service_bindings/app", &body)
+        .expect(201);
+    assert_eq!(binding["parameters"], json!({"role": "cluster-admin"}));
+    let credentials = broker.world.state().cluster(&name).credentials.clone();
+    let mut days = Vec::from_iter(
+        credentials
+            .values()
+            .map(|it| it.1["lifetime_seconds"].as_u64().unwrap() / 86_400),
+    );
+    days.sort_unstable();
+    assert_eq!(days, [30, 50 * 365]);
+}
+
+#[test]
+fn an_account_is_its_own_tenant_unless_it_is_a_marketplace_or_has_been_one() {
+    let broker = Broker::start(json!({}));
+    let tenant_of_order = |id: &str, marketplace: Option<bool>| {
+        let mut account = json!({"name": "platform", "password_file": "password"});
+        if let Some(marketplace) = marketplace {
+            account["marketplace"] = json!(marketplace);
+        }
+        broker.stop();
+        broker.configure(json!({"accounts": [account]}));
+        broker.run();
+        let name = broker.client().create(id, "single");
+        let status = broker.fleet(&format!("status {name} --json")).1;
+        serde_json::from_str::<serde_json::Value>(&status).unwrap()["tenant"].clone()
+    };
+    assert_eq!(tenant_of_order("a", None), "platform");
+    assert_eq!(tenant_of_order("b", Some(true)), "org");
+    assert_eq!(tenant_of_order("c", None), "org");
+    assert_eq!(tenant_of_order("d", Some(false)), "platform");
+}
+
+#[test]
 fn a_binding_is_synchronous_unless_it_fails() {
     let broker = Broker::start(json!({}));
     let api = broker.client();

@@ -13,6 +13,7 @@ mod maintenance;
 mod platform;
 mod pool;
 mod pressure;
+mod queueing;
 mod released;
 mod replication;
 mod safety;

@@ -1,13 +1,17 @@
 //! Brokers that share a real etcd, and each have their own backup directory.
 
-use std::fs;
-use std::sync::Arc;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Once};
 
-use harness::broker::{Broker, until};
+use harness::broker::{Action, Broker, Verb, until};
+use harness::folder::{self, Folder};
+use harness::tool::Tool;
 use serde_json::{Value, json};
 
 use crate::several::Site;
-use crate::store::{fails, succeeds};
+use crate::store::{Tmpfs, fails, succeeds};
 
 /// Each test has its own network namespace.
 fn replication(name: &str) -> Value {
@@ -82,35 +86,126 @@ fn a_recorded_backup_outlasts_the_leader() {
     second.client().succeeds("late");
 }
 
+/// The only backup file of a deleted cluster.
+fn backup_file(broker: &Broker, cluster: &str) -> PathBuf {
+    let [(file, _)] = &backups(broker, cluster)[..] else {
+        panic!("{cluster} has not exactly one backup");
+    };
+    broker.directory().join("own").join(cluster).join(file)
+}
+
+fn change_with_same_size_and_time(file: &Path) {
+    let mut file = File::options().write(true).open(file).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all(b"damage").unwrap();
+    file.set_modified(modified).unwrap();
+}
+
 #[test]
-fn a_replica_keeps_a_recorded_backup_that_the_leader_has_lost() {
+fn an_undelete_uses_the_replica_of_a_backup_that_is_damaged_on_the_leader() {
     let site = Site::new();
     let first = start(&site, "a");
-    let name = create_and_delete(&first, "shop");
-    let directory = first.directory().join("own").join(&name);
-    let recorded = backups(&first, &name);
-    for file in ["expired", "other"] {
-        fs::write(directory.join(file), "").unwrap();
-    }
+    wait_for(&first, &["a leads"]);
     let second = start(&site, "b");
-    wait_for(&second, &["a leads", "b"]);
-    second.stop();
-    for file in recorded
-        .iter()
-        .map(|(file, _)| file.as_str())
-        .chain(["expired"])
-    {
-        fs::remove_file(directory.join(file)).unwrap();
+    wait_for(&first, &["a leads", "b"]);
+    let damages: [fn(&Path); 5] = [
+        |file| fs::write(file, "").unwrap(),
+        change_with_same_size_and_time,
+        |file| fs::remove_file(file).unwrap(),
+        |file| folder::remove(file.parent().unwrap()).unwrap(),
+        |file| {
+            let directory = file.parent().unwrap();
+            folder::remove(directory.with_file_name(".replication")).unwrap();
+            folder::remove(directory).unwrap();
+        },
+    ];
+    for (number, damage) in damages.into_iter().enumerate() {
+        let id = format!("shop-{number}");
+        let name = create_and_delete(&first, &id);
+        let intact = backups(&first, &name);
+        damage(&backup_file(&first, &name));
+        succeeds(&first, &format!("undelete {name}"), "");
+        first.client().succeeds(&id);
+        for broker in [&first, &second] {
+            assert!(backups(broker, &name).contains(&intact[0]), "{id}");
+        }
     }
-    second.run();
-    let kept = until("the replica to drop the expired file", || {
-        let files = backups(&second, &name);
-        files
-            .iter()
-            .all(|(file, _)| file != "expired")
-            .then_some(files)
+}
+
+#[test]
+fn damage_that_nobody_reads_is_repaired_on_the_leader_and_on_a_follower() {
+    let site = Site::new();
+    let first = start(&site, "a");
+    wait_for(&first, &["a leads"]);
+    let second = start(&site, "b");
+    wait_for(&first, &["a leads", "b"]);
+    let damaged = [(&first, "one"), (&second, "two")].map(|(broker, id)| {
+        let name = create_and_delete(&first, id);
+        let intact = backups(broker, &name);
+        change_with_same_size_and_time(&backup_file(broker, &name));
+        (name, intact)
     });
-    assert!(!recorded.is_empty() && recorded.iter().all(|file| kept.contains(file)));
+    for (name, intact) in damaged {
+        until("the repair", || {
+            let is_intact = |broker| backups(broker, &name) == intact;
+            (is_intact(&first) && is_intact(&second)).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_fills_up_hands_its_backup_over() {
+    let site = Site::new();
+    let mount_point = Folder::new("disk").unwrap();
+    let disk = Tmpfs(mount_point.path());
+    let mount = |options: &str, directory: &Path| {
+        let mount = Tool::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]);
+        mount.args([directory]).succeed().unwrap();
+    };
+    mount("size=4g", disk.0);
+    let mut settings = site.settings();
+    settings["replication"] = replication("a");
+    settings["backups"] = json!({"directory": disk.0});
+    settings["operations"] = json!({"attempts": 1});
+    let first = Broker::start_in(Arc::clone(&site.world), settings);
+    wait_for(&first, &["a leads"]);
+    let second = start(&site, "b");
+    wait_for(&first, &["a leads", "b"]);
+
+    let (directory, once) = (disk.0.to_owned(), Once::new());
+    let _fills = site.world.hook(move |step| {
+        if step.verb == Verb::Backup {
+            once.call_once(|| {
+                mount("remount,size=1m", &directory);
+                fs::write(directory.join("filler"), vec![1; 1 << 20]).unwrap_err();
+            });
+        }
+        Action::Proceed
+    });
+    let name = create_and_delete(&first, "shop");
+    // The full disk is now a follower's, and has not kept the backup from being recorded.
+    wait_for(&second, &["a lags", "b leads"]);
+    assert_eq!(backups(&second, &name).len(), 1);
+    mount("remount,size=4g", disk.0);
+    wait_for(&second, &["a", "b leads"]);
+}
+
+#[test]
+fn a_follower_that_has_caught_up_before_the_first_marker_can_lead() {
+    let site = Site::new();
+    let first = start(&site, "a");
+    wait_for(&first, &["a leads"]);
+    first.client().create("shop", "single");
+    let second = start(&site, "b");
+    wait_for(&first, &["a leads", "b"]);
+    let markers = second.directory().join("own/store-marker");
+    let has_marker = || fs::read_dir(&markers).ok()?.next().map(drop);
+    until("the copy of the marker", has_marker);
+    first.stop();
+    folder::remove(&markers).unwrap();
+    wait_for(&second, &["b leads"]);
+    second.client().create("new", "single");
+    until("a new marker", has_marker);
 }
 
 #[test]

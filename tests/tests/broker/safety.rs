@@ -124,6 +124,99 @@ fn a_dead_master_is_replaced_once_neither_its_cluster_nor_the_fleet_is_paused() 
 }
 
 #[test]
+fn a_worker_whose_disk_is_lost_is_replaced_and_one_that_responds_is_not() {
+    let broker = watchful();
+    let name = broker.client().create("a", "clustered");
+    broker.world.state().host(&name, "worker-2").claims = vec!["shop/db".to_owned()];
+    several_checks(&broker, &name);
+    prints(
+        &broker,
+        "replace a worker-2 --disk-lost",
+        false,
+        "its disk is not lost",
+    );
+    broker.world.state().host(&name, "worker-2").is_down = true;
+    prints(
+        &broker,
+        "status a",
+        false,
+        "`gatehouse update a --set accept_data_loss=shop/db`",
+    );
+    prints(
+        &broker,
+        "status a",
+        false,
+        &format!("replace {name} worker-2 --disk-lost`"),
+    );
+    broker.world.state().allows_data_loss = true;
+    prints(&broker, "replace a worker-2 --disk-lost", true, "Replacing");
+    prints(
+        &broker,
+        "status a",
+        true,
+        "were lost with the disk of worker-2",
+    );
+    // The operator may be mistaken.
+    prints(&broker, "status a", true, "replaced, kept until");
+}
+
+#[test]
+fn the_only_master_is_awaited_and_then_replaced_alone() {
+    let broker = Broker::start(
+        json!({"backups": {"every": "24h"}, "maintenance": {"check_every": "50ms", "replace_after": "200ms"}}),
+    );
+    let name = broker.client().create("a", "clustered");
+    prints(&broker, "status a", true, ".backup");
+    broker.world.state().host(&name, "master-1").is_down = true;
+    prints(
+        &broker,
+        "status a",
+        false,
+        &format!("replace {name} master-1 --disk-lost`"),
+    );
+    prints(
+        &broker,
+        "replace a master-1",
+        false,
+        "would lose the changes",
+    );
+    several_checks(&broker, &name);
+    assert_eq!(broker.world.state().count(Verb::Acquire, &name), 3);
+    prints(&broker, "replace a master-1 --disk-lost", true, "Replacing");
+    has_hosts(&broker, &name, &["master-4", "worker-2", "worker-3"]);
+    prints(&broker, "status a", true, "the control plane was lost");
+    assert_eq!(broker.world.state().count(Verb::Restore, &name), 1);
+}
+
+#[test]
+fn a_delete_without_a_backup_keeps_the_worker_whose_volume_has_none() {
+    let broker =
+        Broker::start(json!({"backups": {"every": "24h"}, "maintenance": {"check_every": "50ms"}}));
+    let name = broker.client().create("a", "clustered");
+    prints(&broker, "status a", true, ".backup");
+    broker.world.state().host(&name, "worker-3").claims = vec!["shop/db".to_owned()];
+    broker.world.state().allows_data_loss = true;
+    prints(&broker, "delete a --skip-backup --yes", true, "Deleting");
+    prints(&broker, "list", true, "deleted");
+    assert_eq!(broker.world.state().hosts_of(&name), ["worker-3"]);
+    prints(
+        &broker,
+        "status a",
+        true,
+        "the disk of worker-3 has newer data of shop/db",
+    );
+    prints(
+        &broker,
+        "replace a worker-3 --accept-data-loss",
+        true,
+        "Replacing",
+    );
+    broker
+        .world
+        .wait("the host's release", |it| it.hosts.is_empty());
+}
+
+#[test]
 fn a_pause_can_let_settings_pass_and_nothing_else() {
     let broker = watchful();
     let name = broker.client().create("a", "large");
@@ -336,7 +429,7 @@ fn stalled_backups_hold_up_no_check_and_no_other_tenants_backup() {
     let (other, name) = create("f");
     other.update("f", back_up).expect(202);
     assert_eq!(other.wait("f")["description"], "The volumes are backed up");
-    assert_eq!(broker.world.backups_of(&name).len(), 2);
+    assert_eq!(broker.world.state().count(Verb::Backup, &name), 2);
     let mixed = json!({"parameters": {"back_up_volumes": true, "max_data_loss": "5m"}});
     other.update("f", mixed).expect(400);
     other

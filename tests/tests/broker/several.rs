@@ -28,7 +28,7 @@ impl Site {
         }
     }
 
-    fn broker(&self) -> Broker {
+    pub(crate) fn broker(&self) -> Broker {
         Broker::start_in(Arc::clone(&self.world), self.settings())
     }
 

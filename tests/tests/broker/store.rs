@@ -31,7 +31,7 @@ fn reports(broker: &Broker, problem: &str) {
 /// Loses the store, and restores the backup `copy`.
 fn go_back(broker: &Broker) {
     broker.kill();
-    fs::remove_dir_all(broker.directory().join("state")).unwrap();
+    harness::folder::remove(broker.directory().join("state")).unwrap();
     broker.refuses_to_start("the store is empty");
     fails(broker, "store backup copy", "nothing to back up");
     succeeds(broker, "store restore copy", "Restored");
@@ -126,7 +126,7 @@ fn a_backup_is_restored_only_whole_and_into_an_empty_store() {
     broker.stop();
     fails(&broker, "store restore copy", "not empty");
 
-    fs::remove_dir_all(path("state")).unwrap();
+    harness::folder::remove(path("state")).unwrap();
     let text = fs::read_to_string(path("copy")).unwrap();
     for (damaged, error) in [
         (&text[..500], "not a complete"),
@@ -152,7 +152,11 @@ fn a_renamed_account_keeps_its_clusters() {
         .as_account("acme", PASSWORD)
         .create("a", "single");
     broker.stop();
-    let accounts = ["acme", "cf"].map(|it| json!({"name": it, "password_file": "password"}));
+    let accounts = json!([
+        {"name": "acme", "password_file": "password", "tenant": "acme"},
+        {"name": "cf", "password_file": "password", "marketplace": true},
+        {"name": "plain", "password_file": "password"},
+    ]);
     broker.configure(json!({"accounts": accounts}));
     broker.refuses_to_start("rename-account platform NEW");
     fails(&broker, "store rename-account platform typo", "add it");
@@ -160,6 +164,11 @@ fn a_renamed_account_keeps_its_clusters() {
         &broker,
         "store rename-account platform acme",
         "already uses",
+    );
+    fails(
+        &broker,
+        "store rename-account platform plain",
+        "its `marketplace`",
     );
     succeeds(&broker, "store rename-account platform cf", "Clusters: 1");
     broker.run();
@@ -180,7 +189,7 @@ fn missing_backups_are_noticed() {
     until("a backup", || {
         broker.fleet("status a --json").1.find(".backup")
     });
-    fs::remove_dir_all(backups.join(&name)).unwrap();
+    harness::folder::remove(backups.join(&name)).unwrap();
     reports(&broker, "are missing");
     fs::rename(&backups, backups.with_file_name("unmounted")).unwrap();
     until("the broker's exit", || broker.process(|it| it.ended()));
@@ -192,7 +201,7 @@ fn missing_backups_are_noticed() {
     });
 }
 
-struct Tmpfs<'a>(&'a Path);
+pub(crate) struct Tmpfs<'a>(pub(crate) &'a Path);
 
 impl Drop for Tmpfs<'_> {
     fn drop(&mut self) {

@@ -1,4 +1,6 @@
 //! The code that handles volumes and backups deletes them only through the crate `deletion`.
+//!
+//! Clippy forbids `remove_dir_all` everywhere. This test covers what a lint cannot: single files, and other programs' commands.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,9 +16,8 @@ const DIRECTORIES: [&str; 8] = [
     "provisioner/src/phases/volumes",
     "provisioner/src/service",
 ];
-const DESTRUCTIVE: [&str; 10] = [
+const DESTRUCTIVE: [&str; 9] = [
     "::remove_file",
-    "::remove_dir_all",
     "::remove_directory",
     "\"rm\"",
     "\"delete\"",
@@ -29,14 +30,19 @@ const DESTRUCTIVE: [&str; 10] = [
 
 /// The number of such calls in each file, and why they need no decision of their own.
 #[rustfmt::skip]
-const KNOWN: [(&str, usize, &str); 12] = [
+const KNOWN: [(&str, usize, &str); 17] = [
     ("crates/agent/src/storage/container.rs", 5, "markers, and the command after a decision"),
     ("crates/agent/src/storage/controller/fence.rs", 1, "a marker"),
-    ("crates/agent/src/storage/disk.rs", 2, "markers"),
+    ("crates/agent/src/storage/disk.rs", 3, "markers"),
+    ("crates/agent/src/storage/records.rs", 1, "the record of a deleted image's claim"),
     ("crates/agent/src/storage/receive.rs", 1, "a stream in transit"),
+    ("crates/broker/src/replication/copy.rs", 1, "files in transit"),
+    ("crates/broker/src/replication/listed_copy.rs", 2, "a manifest, and a damaged download"),
+    ("crates/broker/src/replication/repair.rs", 1, "files in transit"),
     ("crates/broker/src/storage/audit_files.rs", 1, "expired files of the audit log, which are no backups"),
-    ("crates/broker/src/storage/backups.rs", 2, "for the files in transit of this file and the next"),
+    ("crates/broker/src/storage/backups.rs", 1, "for the files in transit of this file and the next"),
     ("crates/broker/src/storage/mirror.rs", 6, "files in transit, and hard links"),
+    ("crates/broker/src/storage/replicas.rs", 3, "files in transit, and a marker"),
     ("provisioner/src/backup/kept.rs", 2, "a file in transit, and the command after a decision"),
     ("provisioner/src/backup/platform.rs", 1, "files in transit"),
     ("provisioner/src/backup/restic/snapshots.rs", 2, "the commands that take a decision"),
@@ -56,6 +62,7 @@ fn no_new_deletion_bypasses_the_decision() {
         }
         let text = fs::read_to_string(root.join(&path)).unwrap();
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let code = code.replace("Deletion::remove_", "");
         let count: usize = DESTRUCTIVE
             .iter()
             .map(|call| code.matches(call).count())

@@ -104,7 +104,7 @@ fn a_database_survives_a_power_cut(site: &Site, person: Person) {
     let records = Tool::new("sh")
         .args(["-c", "cat acme-7.volumes/backups/*.json"])
         .folder(&site.home);
-    assert!(records.succeed().unwrap().contains(r#""is_anchor": false"#));
+    assert!(records.succeed().unwrap().contains(r#""is_anchor":false"#));
     database
         .person
         .in_pod("db-0", "psql -c 'drop table orders'")

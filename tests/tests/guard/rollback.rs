@@ -55,7 +55,7 @@ fn a_reboot_returns_to_audit_mode_if_nothing_was_confirmed() {
     site.apply(&lockout("1h"), "");
     assert!(!site.admits(&site.operator, 22));
     site.guard.teardown().unwrap();
-    std::fs::remove_dir_all(site.guard.runtime()).unwrap();
+    harness::folder::remove(site.guard.runtime()).unwrap();
     assert!(succeeds(&site, &["boot"]));
     assert!(site.admits(&site.neighbour, 22) && !site.admits(&site.neighbour, 10250));
     site.guard.start().unwrap();

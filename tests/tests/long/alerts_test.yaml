@@ -67,6 +67,23 @@ tests:
           - {labels: '{alertname="BrokerPoolExhausted"}', value: 1}
   - interval: 1m
     input_series:
+      - {series: 'gatehouse_broker_backup_disk_size_bytes{instance="a"}', values: "1000x180"}
+      - {series: 'gatehouse_broker_backup_disk_available_bytes{instance="a"}', values: "500x59 50x59 0x60"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 110m
+        exp_samples:
+          - {labels: '{alertname="BrokerBackupDiskLow"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 170m
+        exp_samples:
+          - {labels: '{alertname="BrokerBackupDiskLow"}', value: 1}
+          - {labels: '{alertname="BrokerBackupDiskFull"}', value: 1}
+  - interval: 1m
+    input_series:
       - {series: 'up{job="j", instance="guard"}', values: "0x1500"}
       - {series: 'nodeguard_build_info{job="j", instance="guard"}', values: "1x1400 stale"}
       - {series: 'up{job="j", instance="registrar"}', values: "0x1500"}

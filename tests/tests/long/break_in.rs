@@ -50,9 +50,15 @@ fn every_cluster_is_managed_again_and_nothing_that_the_intruder_had_works() {
     platform.add_edge_host("edge-2").unwrap();
     platform.destroy("edge-1").unwrap();
     let arguments = "platform.backup --identity platform.key --rotate --revoke-bindings";
-    let output = platform
-        .restore(&Vec::from_iter(arguments.split(' ')))
+    // The intruder could have sealed either order, but that of acme only repeats the backup's record.
+    let [asked, output] = platform
+        .restore_confirming_orders(&Vec::from_iter(arguments.split(' ')))
         .unwrap();
+    assert!(
+        asked.contains(&format!("is not adopted: {globex_name}")),
+        "{asked}"
+    );
+    assert!(!asked.contains("which is \"acme\""), "{asked}");
     eprintln!("{output}");
     assert!(output.contains(&format!(
         "{globex_name}: adopted as \"globex\" of the account globex"

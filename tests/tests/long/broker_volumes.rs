@@ -42,9 +42,8 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
     a_tenant_undoes_a_mistake(&mut platform, &mut database);
     assert!(platform.site.bytes_in_bucket().unwrap() > 0);
 
-    // The backup has every row, but the tenant allows no rollback.
+    // The backup has every row, but the broker cannot know that.
     update(&mut platform, &json!({"back_up_volumes": true}));
-    set_max_data_loss(&platform, "0");
     platform.power_off(&host).unwrap();
     let status = platform
         .wait_for_cluster(name, |it| {
@@ -54,7 +53,7 @@ fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
     assert!(
         status["notices"]
             .to_string()
-            .contains("raise the parameter max_data_loss")
+            .contains("--set accept_data_loss=default/data-db-0")
             && status["nodes"][1]["name"] == "worker-3",
         "{status:#}"
     );

@@ -155,11 +155,13 @@ mod volumes {
 
 mod restores {
     use super::*;
-    use crate::operations::{restores, snapshots};
+    use crate::operations::{points, restores, retention, snapshots};
 
     #[rustfmt::skip]
     const OPERATIONS: &[(&str, Operation)] = &[
+        ("volumes are retained, and claims wait for protection", retention::retain_and_protect),
         ("restores are undone, and a disk fills up", restores::undo_name_and_crowd),
+        ("a restore point has the whole cluster", points::restore_objects_and_volumes),
         VERIFY,
     ];
 
@@ -167,6 +169,25 @@ mod restores {
     fn neither_a_restore_nor_a_full_disk_loses_data() {
         let bundle = Bundle::current().unwrap();
         run("restores", &bundle, &[snapshots::SETTINGS], OPERATIONS);
+    }
+}
+
+mod masters {
+    use super::*;
+    use crate::operations::{masters, snapshots};
+
+    #[rustfmt::skip]
+    const OPERATIONS: &[(&str, Operation)] = &[
+        OPEN_SHOP,
+        ("the only master is replaced", masters::replace_the_only_master),
+        ("all hosts are replaced", masters::restore_a_claim_that_the_objects_lack),
+        VERIFY,
+    ];
+
+    #[test]
+    fn a_lost_master_costs_no_request_and_no_write() {
+        let bundle = Bundle::current().unwrap();
+        run("masters", &bundle, &[snapshots::SETTINGS], OPERATIONS);
     }
 }
 

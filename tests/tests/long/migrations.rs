@@ -1,7 +1,6 @@
 //! A cluster of the last release without isolation gets default deny, mutual TLS, WireGuard and NetworkPolicies under traffic,
 //! and lives on. Needs root.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -118,9 +117,10 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
 
     // The old bundle stays usable.
     site.program = None;
+    site.write_cluster(&plan(2, "")).unwrap();
     site.apply().unwrap();
     assert!(provision(&site, "status", 0).contains("too old for default deny"));
-    fs::remove_dir_all(&site.bundle).unwrap();
+    harness::folder::remove(&site.bundle).unwrap();
     site.bundle = bundle.folder().to_owned();
     migrate(&mut site, &person);
 

@@ -92,11 +92,27 @@ fn a_program_gets_whole_backups_only(site: &Site) {
     site.provision(&["plan"], 0).unwrap();
 }
 
+/// Leaves m1 as the only master.
+fn a_surviving_master_has_newer_objects(site: &mut Site, person: &Person, restore: &[&str]) {
+    let find = ["get", "configmap", "newest"];
+    person.kubectl(&["create", "configmap", "newest"]).unwrap();
+    site.kubectl("m1", &find).unwrap();
+    for master in ["m2", "m3"] {
+        site.host_mut(master).kill().unwrap();
+    }
+    site.write_cluster(&plan(1)).unwrap();
+    let replace = [restore, &["--abandon=m2", "--abandon=m3"]].concat();
+    site.provision(&replace, 0).unwrap();
+    wait::until_ok("the surviving master's route", || person.kubectl(&find)).unwrap();
+    person.kubectl(&["delete", "configmap", "newest"]).unwrap();
+    site.provision(&["plan"], 0).unwrap();
+}
+
 #[test]
 fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     let bundle = Bundle::current().unwrap();
     let names = ["m1", "m2", "m3", "w1"];
-    let site = Site::start("restored", &names, bundle.folder()).unwrap();
+    let mut site = Site::start("restored", &names, bundle.folder()).unwrap();
     site.write_cluster(&plan(3)).unwrap();
     site.provision(&["apply", "--yes"], 0).unwrap();
     let person = site.person("acme-7", Release::Newer).unwrap();
@@ -134,6 +150,7 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     );
 
     let seen = revision(&site);
+    checks.run(|| a_surviving_master_has_newer_objects(&mut site, &person, &restore));
 
     // A host that is reset is one that `apply` would set up again.
     site.provision(&["reset", "w1", "--yes"], 0).unwrap();

@@ -8,6 +8,7 @@ fn run(seeds: Range<u64>) {
     let counts = ::broker::simulation::run(seeds).unwrap_or_else(|it| panic!("{it}"));
     println!("{counts:#?}");
     assert!(counts["circuit breaker"] > 0 && counts["refused loss"] > 0);
+    assert!(counts["kept host released"] > 0);
 }
 
 #[test]

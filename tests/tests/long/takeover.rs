@@ -155,7 +155,7 @@ fn a_cluster_of_the_first_release_is_taken_over_restored_and_destroyed() {
     checks.run(|| site.verify().unwrap());
 
     run(&site, "destroy --yes", 0);
-    let backups = "rm /var/backups/gatehouse/*.backup && rmdir /var/backups/gatehouse";
+    let backups = "rm /var/backups/gatehouse/*.backup && rm -r /var/backups/gatehouse";
     site.host("m1").succeed(&["sh", "-c", backups]).unwrap();
     for (host, before) in HOSTS.into_iter().zip(before) {
         site.is_as_before(host, &before).unwrap();

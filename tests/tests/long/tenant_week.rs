@@ -86,17 +86,6 @@ fn a_claim_that_was_created_again(platform: &mut Platform, user: &Person, id: &s
         .fleet(&["delete", id, "--skip-backup", "--yes"])
         .unwrap();
     undelete(platform);
-    let shown = prints(
-        user,
-        "gatehouse show shop",
-        &["default/data-ledger-0 was deleted and created again"],
-    );
-    let (_, rest) = shown.split_once("with --at ").unwrap();
-    let time = rest.lines().next().unwrap();
-    run(
-        user,
-        &format!("gatehouse volume restore shop default/data-ledger-0 --at {time} --yes"),
-    );
     wait::until_ok("the later data", || {
         user.in_pod("ledger-0", "ls /data/later")
     })

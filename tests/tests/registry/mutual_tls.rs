@@ -203,7 +203,7 @@ fn an_old_ca_works_after_a_rotation_a_restart_without_the_store_and_its_loss() {
     })
     .unwrap();
     drop(router);
-    fs::remove_dir_all(state).unwrap();
+    harness::folder::remove(state).unwrap();
     let _router = edge.start().unwrap();
     expect(&edge, HOST, 200);
     assert_eq!(operator(&edge, "client-ca get acme"), new);

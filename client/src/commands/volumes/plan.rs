@@ -1,6 +1,6 @@
 //! Works out what a restore will do, before anything is sent. Pure.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use tenant_api::{PointSelector, RestorePoint, Volume};
 
 use crate::commands::clusters::span;
@@ -20,11 +20,6 @@ impl<'a> RestorePlan<'a> {
         let mut plan = Vec::<(&Volume, &RestorePoint)>::new();
         let mut pending = Vec::from_iter(claims.iter().rev());
         while let Some(claim) = pending.pop() {
-            if !claim.contains('/') {
-                bail!(
-                    "the claim {claim} lacks its namespace: write it as in `gatehouse volume list {cluster}`, such as default/{claim}"
-                );
-            }
             if plan.iter().any(|(volume, _)| volume.claim == *claim) {
                 continue;
             }
@@ -32,8 +27,9 @@ impl<'a> RestorePlan<'a> {
             let (volume, point) = volume
                 .and_then(|volume| Some((volume, selector.select(&volume.restore_points)?)))
                 .with_context(|| {
+                    let listed = volume.map_or(String::new(), |_| format!(" {claim}"));
                     format!(
-                        "{}: see `gatehouse volume list {cluster} {claim}`",
+                        "{}: see `gatehouse volume list {cluster}{listed}`",
                         selector.not_found(claim)
                     )
                 })?;
@@ -43,9 +39,28 @@ impl<'a> RestorePlan<'a> {
         Ok(Self(plan))
     }
 
-    /// The time with which the broker selects the same restore points, whatever has been added since.
+    /// The time with which the broker selects the same restore points, whatever has been added since. There may be none if one
+    /// claim has a superseded point that another has not.
     pub(super) fn exact_time(&self) -> Option<&'a String> {
-        self.0.iter().map(|(_, point)| &point.time).max()
+        let time = self.0.iter().map(|(_, point)| &point.time).max()?;
+        let selector = PointSelector::At(time.clone());
+        let is_same = |(volume, point): &(&Volume, &RestorePoint)| {
+            selector.select(&volume.restore_points) == Some(*point)
+        };
+        self.0.iter().all(is_same).then_some(time)
+    }
+
+    /// A sentence for each deleted claim whose volume is retained. Such a volume is listed under its own name.
+    pub(super) fn describe_retained(&self, volumes: &[Volume]) -> Vec<String> {
+        let describe = |(Volume { claim, .. }, point): &(&Volume, &RestorePoint)| {
+            let retained = volumes.iter().find(|it| it.claim == point.volume)?;
+            Some(format!(
+                "The volume that {claim} had is retained on {}, and may have newer data. It stays as it is: see `kubectl get pv {}`.",
+                retained.node.as_ref()?,
+                retained.claim
+            ))
+        };
+        self.0.iter().filter_map(describe).collect()
     }
 
     /// One or two sentences for each claim. `named`: the claims on the command line.
@@ -109,6 +124,42 @@ mod tests {
             node: None,
             restore_points,
         }
+    }
+
+    #[test]
+    fn a_repeated_restore_does_not_name_the_time_of_a_superseded_point() {
+        let mut volumes = [
+            volume("db/data", "db/data"),
+            volume("web/files", "web/files"),
+        ];
+        volumes[0].restore_points[1].superseded = Some("2026-12-24T10:45:10Z".to_owned());
+        let claims = ["db/data", "web/files"].map(str::to_owned);
+        let plan = |claims| {
+            RestorePlan::new("shop", &volumes, claims, &PointSelector::Newest, true).unwrap()
+        };
+        assert_eq!(
+            plan(&claims[..1]).exact_time().unwrap(),
+            "2026-12-24T10:15:09Z"
+        );
+        assert_eq!(plan(&claims).exact_time(), None);
+    }
+
+    #[test]
+    fn a_restore_names_the_retained_volume_of_a_deleted_claim() {
+        let retained = Volume {
+            claim: "new".to_owned(),
+            node: Some("worker-3".to_owned()),
+            restore_points: Vec::new(),
+        };
+        let volumes = [volume("db/data", "db/data"), retained];
+        let claims = ["db/data".to_owned()];
+        let plan =
+            RestorePlan::new("shop", &volumes, &claims, &PointSelector::Newest, true).unwrap();
+        assert!(
+            plan.describe_retained(&volumes)[0]
+                .contains("retained on worker-3, and may have newer data")
+        );
+        assert!(plan.describe_retained(&volumes[..1]).is_empty());
     }
 
     #[test]

@@ -58,6 +58,18 @@ declare_mapping! {
     }
 }
 
+impl Backup {
+    /// The section that names only its recipients.
+    #[must_use]
+    pub fn with_recipients(recipients: PathBuf) -> Self {
+        let defaults = crate::reader::read_json(&json!({"recipients": "placeholder"}));
+        Self {
+            recipients,
+            ..defaults.expect("every other field has a default")
+        }
+    }
+}
+
 declare_mapping! {
     /// Where backups keep the data of volumes.
     #[derive(Clone, Debug, PartialEq, Eq)]

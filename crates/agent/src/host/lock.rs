@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::tree::{Nature, Tree};
 use crate::facts::LockFact;
 use crate::layout;
-use crate::protocol::{HEARTBEAT, Peer};
+use crate::protocol::{HEARTBEAT, HolderKind, Peer};
 
 /// A holder that is silent for so long has lost it.
 const EXPIRY: Duration = Duration::from_secs(30);
@@ -29,6 +29,8 @@ const LOOK: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Holding {
     holder: String,
+    /// An agent of 0.3.0 writes none.
+    kind: Option<HolderKind>,
     command: String,
     /// The agent of whoever holds it, and when that process was started: pids are used again.
     agent: (u32, u64),
@@ -63,7 +65,13 @@ impl Holding {
 /// Somebody else has the lock.
 #[derive(Debug, thiserror::Error)]
 #[error("{} holds the lock for `{}` (acquired {} s ago, last heartbeat {} s ago)", .0.holder, .0.command, .0.age_seconds, .0.silent_seconds)]
-pub(super) struct Held(LockFact);
+pub(super) struct Held(LockFact, Option<HolderKind>);
+
+impl Held {
+    pub(super) fn kind(&self) -> Option<HolderKind> {
+        self.1
+    }
+}
 
 /// The lock, held. Dropping it gives it back.
 #[derive(Debug)]
@@ -83,6 +91,7 @@ impl Lock {
     pub(crate) fn take(
         tree: &Tree,
         holder: String,
+        kind: HolderKind,
         command: String,
         force: bool,
         peer: Arc<Peer>,
@@ -90,6 +99,7 @@ impl Lock {
     ) -> Result<Self> {
         let mut own = Holding {
             holder,
+            kind: Some(kind),
             command,
             agent: own_process(),
             taken: now(),
@@ -98,7 +108,7 @@ impl Lock {
         };
         while let Some(other) = own.claim(tree, force)? {
             if !other.leaves {
-                bail!(Held(fact(&other)));
+                bail!(Held(fact(&other), other.kind));
             }
             waits(&other.holder);
             thread::sleep(LOOK);
@@ -256,6 +266,7 @@ mod tests {
         Lock::take(
             tree,
             holder.into(),
+            HolderKind::Broker,
             "apply".into(),
             force,
             Peer::new(),
@@ -289,11 +300,28 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_has_the_kind_of_the_holder_if_the_file_has_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let tree = Tree::new(directory.path());
+        let lock = take(&tree, "ann", false).unwrap();
+        let refused = || take(&tree, "bob", false).unwrap_err().downcast::<Held>();
+        assert_eq!(refused().unwrap().kind(), Some(HolderKind::Broker));
+        let mut older = serde_json::to_value(read(&tree).unwrap()).unwrap();
+        older.as_object_mut().unwrap().remove("kind").unwrap();
+        // Its renewal would write the kind again.
+        drop(lock);
+        tree.make_above(&path()).unwrap();
+        fs::write(tree.at(&path()).unwrap(), older.to_string()).unwrap();
+        assert_eq!(refused().unwrap().kind(), None);
+    }
+
+    #[test]
     fn the_lock_of_a_dead_or_silent_holder_can_be_taken() {
         let folder = tempfile::tempdir().unwrap();
         let tree = Tree::new(folder.path());
         let alive = Holding {
             holder: "ann".into(),
+            kind: None,
             command: "apply".into(),
             agent: own_process(),
             taken: now(),
@@ -338,7 +366,16 @@ mod tests {
         let tree = Tree::new(folder.path());
         let peer = Peer::new();
         let own = Arc::clone(&peer);
-        let first = Lock::take(&tree, "ann".into(), "apply".into(), false, own, |_| {});
+        let kind = HolderKind::Operator;
+        let first = Lock::take(
+            &tree,
+            "ann".into(),
+            kind,
+            "apply".into(),
+            false,
+            own,
+            |_| {},
+        );
         let mut first = Some(first.unwrap());
         peer.leave();
         let end = Instant::now() + Duration::from_secs(20);
@@ -355,6 +392,7 @@ mod tests {
         Lock::take(
             &tree,
             "bob".into(),
+            kind,
             "apply".into(),
             false,
             Peer::new(),

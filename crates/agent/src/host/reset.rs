@@ -7,6 +7,7 @@ mod directories;
 mod mounts;
 mod network;
 mod processes;
+mod volumes;
 
 use std::fs;
 use std::path::Path;

@@ -118,6 +118,14 @@ async fn a_placeholder_stays_while_the_events_of_a_new_ingress_are_unknown() {
     assert_eq!(writes(&ingresses, no_events()).await.len(), 1);
 }
 
+#[tokio::test]
+async fn a_protected_ingress_that_a_starting_controller_excludes_is_closed() {
+    let message = "config safety: excluded due to invalid configuration: unknown variable";
+    let error = stored(event("admin", 1, "UpdatedWithError", message));
+    let requests = writes(&[served(protected("2"))], Json(list_response(&[error]))).await;
+    assert!(requests[0].1["metadata"]["annotations"][CLOSED].is_string());
+}
+
 /// A master that computed another revision than a released agent would open the Ingress during an upgrade.
 #[tokio::test]
 async fn the_revision_of_a_rejected_file_covers_the_whole_spec_as_in_released_agents() {

@@ -8,6 +8,8 @@ use crate::kube_api::{Event, EventType, ObjectMeta};
 /// Selects the events that [`Verdicts`] reads.
 pub(super) const EVENTS: &str = "involvedObject.kind=Ingress,source=nginx-ingress-controller";
 
+const EXCLUDED_AT_START: &str = "config safety: excluded due to invalid configuration";
+
 pub(super) struct Verdicts<'a> {
     /// By the UID of the Ingress.
     latest: BTreeMap<&'a str, &'a Event>,
@@ -37,15 +39,14 @@ impl<'a> Verdicts<'a> {
     }
 
     /// Whether NGINX rejects the file that the controller wrote for the Ingress and its minions. Other Ingresses of the same
-    /// Service get the same event, and only the file's name in the message tells them apart.
+    /// Service get the same event, and only the file's name in the message tells them apart. A starting controller tells only the Ingress itself.
     pub(super) fn has_invalid_file(&self, ingress: &Ingress) -> bool {
         let ObjectMeta {
             namespace, name, ..
         } = &ingress.metadata;
         self.event(ingress).is_some_and(|event| {
-            event
-                .message
-                .contains(&format!("validating Ingress config {namespace}-{name}:"))
+            let while_running = format!("validating Ingress config {namespace}-{name}:");
+            event.message.contains(&while_running) || event.message.contains(EXCLUDED_AT_START)
         })
     }
 

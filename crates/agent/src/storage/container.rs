@@ -221,7 +221,7 @@ impl Container {
 
     fn delete_subvolume(&self, asset: Asset, name: &str, reason: Reason) -> Result<()> {
         let path = self.path(name);
-        let _deletion = Deletion::decide(asset, &path, reason)?;
+        Deletion::decide(asset, &path, reason)?.consume(&path)?;
         btrfs(&["subvolume", "delete", &path])
     }
 

@@ -3,7 +3,9 @@
 mod api;
 mod fence;
 mod objects;
+mod quota;
 mod reclaimer;
+mod retention;
 mod tasks;
 mod upkeep;
 
@@ -13,13 +15,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
-use deletion::{Reason, Request};
+use deletion::{CopyLocation, Reason, Request};
 use serde_json::{Value, json};
 
 use self::api::{Api, Objects};
+use self::objects::SELECTED_NODE;
+use self::retention::Fate;
 use self::tasks::Task;
-use super::volume::{self, Image, MAX_PER_WORKER, SNAPSHOTS, USED, Volume, to_quantity};
-use super::{container, disk, server, system};
+use super::volume::{self, Image, MOUNTED_COPY, SNAPSHOTS, USED, Volume, to_quantity};
+use super::{container, disk, records, server, system};
 use crate::controller::{self, Controller, Round};
 
 /// mke2fs's default for a disk.
@@ -34,6 +38,9 @@ pub struct ControllerArgs {
     /// Let the masters read volumes at this address, for scheduled backups
     #[arg(long)]
     listen: Option<SocketAddr>,
+    /// The most bytes that the cluster's volumes with backups may have together
+    #[arg(long)]
+    backup_quota: Option<u64>,
 }
 
 pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
@@ -50,6 +57,7 @@ pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
         Ok(StorageController {
             api: Api::connect(&args.node).await?,
             node: &args.node,
+            backup_quota: args.backup_quota,
             fence: fence::Fence::default(),
         })
     })
@@ -58,7 +66,25 @@ pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
 struct StorageController<'a> {
     api: Api,
     node: &'a str,
+    backup_quota: Option<u64>,
     fence: fence::Fence,
+}
+
+impl StorageController<'_> {
+    /// Lists the other workers' volumes only if a task depends on them. If that fails, the other tasks still run.
+    async fn plan(&self, objects: &mut Objects, round: &mut Round) -> Result<Vec<Task>> {
+        let disk = disk::inventory()?;
+        let mut tasks = tasks::plan(self.node, self.backup_quota, objects, &disk);
+        if tasks.iter().any(Task::depends_on_cluster_volumes) {
+            let listed = self.api.cluster_volumes(round).await;
+            objects.cluster_volumes = round.note(listed);
+            match objects.cluster_volumes {
+                Some(_) => tasks = tasks::plan(self.node, self.backup_quota, objects, &disk),
+                None => tasks.retain(|task| !task.depends_on_cluster_volumes()),
+            }
+        }
+        Ok(tasks)
+    }
 }
 
 impl Controller for StorageController<'_> {
@@ -66,17 +92,18 @@ impl Controller for StorageController<'_> {
 
     async fn reconcile(&mut self, round: &mut Round) -> Result<()> {
         let objects = self.api.list(round).await;
-        let Some(objects) = round.note(objects) else {
+        let Some(mut objects) = round.note(objects) else {
             round.poll_again();
             return self.fence.check().await;
         };
+        let tasks = self.plan(&mut objects, round).await?;
         let mut runner = TaskRunner {
             api: &self.api,
             node: self.node,
             round,
             withheld: Vec::new(),
         };
-        runner.run(&objects).await?;
+        runner.run(&objects, tasks).await?;
         self.fence.lift()
     }
 }
@@ -91,9 +118,9 @@ struct TaskRunner<'a> {
 }
 
 impl TaskRunner<'_> {
-    async fn run(&mut self, objects: &Objects) -> Result<()> {
+    async fn run(&mut self, objects: &Objects, planned: Vec<Task>) -> Result<()> {
         let mut volumes = objects.volumes.items.clone();
-        for task in tasks::plan(self.node, objects, &disk::inventory()?) {
+        for task in planned {
             let result = self.perform(&task).await;
             if let (Ok(()), Task::Provision(volume)) = (&result, &task) {
                 volumes.push(volume.clone());
@@ -112,12 +139,9 @@ impl TaskRunner<'_> {
         self.api
             .label_node(tasks::label_changes(&objects.node, &volumes, &inventory))
             .await?;
-        let room = if inventory.images.len() < MAX_PER_WORKER {
-            inventory.room
-        } else {
-            0
-        };
-        self.api.publish_room(objects, room).await
+        self.api
+            .publish_room(objects, |class| tasks::room_for(class, &inventory))
+            .await
     }
 
     /// Keeps new pods away from a volume. No watch reports when its current pods have stopped, so the controller polls.
@@ -129,14 +153,38 @@ impl TaskRunner<'_> {
     async fn perform(&mut self, task: &Task) -> Result<()> {
         match task {
             Task::Provision(volume) => self.provision(volume).await,
+            Task::Refuse(volume, cause) => {
+                self.api
+                    .warn(&volume.claim_reference(), "ProvisioningFailed", cause)
+                    .await?;
+                self.return_claim(volume).await
+            }
             Task::Warn(claim, reason, message) => self.api.warn(claim, reason, message).await,
             Task::Mount(_, image) => disk::publish(image).map(drop),
             Task::Repair(volume, image) => self.repair(volume, image).await,
             Task::Keep(image) => disk::keep(image),
-            Task::Retire(image) => disk::retire(image),
+            Task::Unnamed(image, Fate::Expire) => disk::expire_staged(image),
+            Task::Unnamed(image, Fate::Retire) => disk::retire(image),
+            Task::Unnamed(_, Fate::List(volume)) => {
+                self.api.create_volume(volume).await?;
+                tracing::warn!(
+                    volume = volume.name(),
+                    "listed an image without a PersistentVolume as retained"
+                );
+                Ok(())
+            }
+            Task::Unnamed(image, Fate::DeleteMoved) => {
+                disk::delete(Reason::VerifiedCopy(CopyLocation::MovedVolume), |it| {
+                    it.path() == image.path()
+                })
+            }
+            Task::Remember(image, claim) => records::write(image, claim),
             Task::Report(volume, used, has_snapshots) => {
-                let annotations =
-                    json!({USED: used.to_string(), SNAPSHOTS: has_snapshots.to_string()});
+                let annotations = json!({
+                    MOUNTED_COPY: volume.copy().map(|it| it.to_string()),
+                    USED: used.to_string(),
+                    SNAPSHOTS: has_snapshots.to_string(),
+                });
                 self.api
                     .patch_volume(volume, json!({"metadata": {"annotations": annotations}}))
                     .await
@@ -144,8 +192,12 @@ impl TaskRunner<'_> {
             Task::Grow(volume, image, bytes) => self.grow(volume, image, *bytes).await,
             Task::Release(volume) => {
                 if volume.is_reclaimed() {
+                    // Another copy that has been in service has other data than the one that the owner has given up.
                     disk::delete(Reason::OwnerRequest(Request::DeleteClaim), |it| {
                         it.volume == volume.name()
+                            && (it.is_staged
+                                || Some(it.copy) == volume.copy()
+                                || volume.was_moved_from(it))
                     })?;
                 }
                 tracing::info!(volume = volume.name(), "released");
@@ -159,10 +211,9 @@ impl TaskRunner<'_> {
             volume: volume.name().to_owned(),
             bytes: volume.capacity,
             is_staged: true,
-            has_snapshots: volume.is_backed_up() && container::is_supported(),
+            has_snapshots: volume.is_backed_up(),
             ..Image::default()
         };
-        // The name contains the claim's UID, so an existing image is this claim's own.
         let mounted = match disk::inventory()?
             .image(&volume.location)
             .filter(|it| !it.is_staged)
@@ -174,13 +225,7 @@ impl TaskRunner<'_> {
                 .inspect_err(|_| drop(disk::discard(&new))),
         };
         if mounted.is_err() {
-            // The scheduler then chooses again.
-            self.api
-                .patch_claim(
-                    volume,
-                    json!({"metadata": {"annotations": {tasks::SELECTED_NODE: null}}}),
-                )
-                .await?;
+            self.return_claim(volume).await?;
             return mounted;
         }
         // The scheduler checks the label as soon as the claim is bound.
@@ -197,6 +242,12 @@ impl TaskRunner<'_> {
             "provisioned"
         );
         self.api.create_volume(volume).await
+    }
+
+    /// Makes the scheduler choose a worker for a claim again.
+    async fn return_claim(&self, volume: &Volume) -> Result<()> {
+        let patch = json!({"metadata": {"annotations": {SELECTED_NODE: null}}});
+        self.api.patch_claim(volume, patch).await
     }
 
     /// Stops the pods of a volume that has become read-only, then checks and mounts it again.

@@ -14,13 +14,14 @@ use super::blocks::BLOCK_BYTES;
 use super::container::{self, Container, ORIGINAL_EXISTS};
 use super::headroom::Headroom;
 use super::mounts::Mounts;
+use super::records;
 use super::system::{self, names, unless_missing};
 use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ROOT, mount_point};
 use crate::host::run;
 use crate::protocol::Command;
 
-/// How long an image is kept that no PersistentVolume names, as after a restore of an older etcd.
-const KEEP_UNUSED: Duration = Duration::from_secs(7 * 86_400);
+/// How long a staged copy is kept that no PersistentVolume names, so that an interrupted transfer can resume.
+const KEEP_STAGED: Duration = Duration::from_secs(7 * 86_400);
 /// Covers a snapshot, but not the copy of a volume.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -98,6 +99,7 @@ pub(super) fn inventory() -> Result<Inventory> {
             image.is_read_only = mounts.read_only.contains(&image.volume)
                 || mounts.read_only.contains(&image.stem());
         }
+        image.claim = records::read(&image);
         images.push(image);
     }
     let space = Space::read()?;
@@ -316,6 +318,11 @@ pub(super) fn publish(image: &Image) -> Result<Image> {
         is_read_only: false,
         ..image.clone()
     };
+    ensure!(
+        !image.is_staged || !fs::exists(published.path())?,
+        "{} exists already, and is not overwritten: repeat the move or the restore",
+        published.path()
+    );
     fs::rename(image.path(), published.path())?;
     File::open(directory())?.sync_all()?;
     let file = ext4_file(&published)?;
@@ -443,7 +450,8 @@ fn remove(image: &Image, reason: Reason) -> Result<()> {
         Container::at(&image.stem()).close()?;
     }
     unless_missing(fs::remove_file(unused_marker(image)))?;
-    Ok(deletion.remove_file(image.path())?)
+    deletion.remove_file()?;
+    records::remove(image)
 }
 
 /// Maintains an image that is in service: `fstrim` gives its free blocks back to the host, and they are reserved again.
@@ -455,18 +463,25 @@ pub(super) fn keep(image: &Image) -> Result<()> {
     Ok(())
 }
 
-/// Unmounts an image that is out of service, and deletes it after [`KEEP_UNUSED`].
+/// Unmounts an image that is out of service, and keeps it.
 pub(super) fn retire(image: &Image) -> Result<()> {
+    // The controller of 0.3.0 has set this marker on any image, and would delete the image after a rollback.
+    unless_missing(fs::remove_file(unused_marker(image)))?;
     if image.used.is_some() {
         let _lock = lock(&image.path())?;
         unmount(&image.volume)?;
     }
+    Ok(())
+}
+
+/// Deletes a staged copy once it has been unused for [`KEEP_STAGED`].
+pub(super) fn expire_staged(image: &Image) -> Result<()> {
     let marker = OpenOptions::new()
         .append(true)
         .create(true)
         .open(unused_marker(image))?;
     match marker.metadata()?.modified()?.elapsed() {
-        Ok(age) if age > KEEP_UNUSED => {
+        Ok(age) if age > KEEP_STAGED => {
             lock(&image.path()).and_then(|_lock| remove(image, Reason::Expired(Expiry::Retention)))
         }
         _ => Ok(()),

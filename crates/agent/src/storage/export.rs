@@ -196,9 +196,12 @@ impl<'a> Source<'a> {
             });
         }
         let image = find(inventory, &request.location)?;
-        // One that cannot be mounted is sent as it is.
-        let is_damaged =
-            image.used.is_none() && disk::publish(image).is_err_and(|it| it.is::<disk::Damaged>());
+        let mut others = inventory.images.iter().filter(|it| !it.is_staged);
+        let is_superseded = others.any(|it| it.volume == image.volume && it.copy > image.copy);
+        // One that cannot be mounted, or would take the place of a later copy, is sent as it is.
+        let is_damaged = image.used.is_none()
+            && !is_superseded
+            && disk::publish(image).is_err_and(|it| it.is::<disk::Damaged>());
         let lock = disk::lock(
             &Image {
                 is_staged: false,

@@ -69,7 +69,7 @@ pub(super) fn directory(number: u32, input: impl BufRead) -> Result<()> {
     fs::create_dir_all(&path)?;
     fs::create_dir(&other)?;
     let discard =
-        || Deletion::decide(Asset::StagedCopy, &other, ORIGINAL_EXISTS)?.remove_directory(&other);
+        || Deletion::decide(Asset::StagedCopy, &other, ORIGINAL_EXISTS)?.remove_directory();
     extract(&other, input).inspect_err(|_| drop(discard()))?;
     renameat2(
         AT_FDCWD,
@@ -91,8 +91,12 @@ pub(super) fn expire_replaced(now: SystemTime) -> Result<()> {
         let path = volume::directory(name);
         // The exchange has set this time.
         if signed_unix_seconds(now) - fs::symlink_metadata(&path)?.ctime() > 86_400 {
-            Deletion::decide(Asset::VolumeData, &path, Reason::Expired(Expiry::Retention))?
-                .remove_directory(&path)?;
+            Deletion::decide(
+                Asset::ReplacedDirectory,
+                &path,
+                Reason::Expired(Expiry::Retention),
+            )?
+            .remove_directory()?;
         }
     }
     Ok(())

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
-use std::os::unix::net::UnixDatagram;
 
 use anyhow::{Context as _, Result};
 use deletion::Reason;
@@ -105,7 +104,6 @@ impl Job {
 }
 
 pub(crate) fn run(job: &str) -> Result<()> {
-    deletion::set_fallback_log(log_to_journal);
     // Without the line buffer of `Stdout`.
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     system::enlarge_pipe(io::stdin());
@@ -155,18 +153,6 @@ pub(crate) fn run(job: &str) -> Result<()> {
         Job::StartPods => pause::start_pods(),
     };
     write_result(output, result)
-}
-
-/// A job's own output goes to the provisioner, and not to this host's log.
-fn log_to_journal(line: &str) {
-    // The priority is daemon.info. A journal that is stuck must not hold up a volume.
-    let _ = UnixDatagram::unbound().and_then(|socket| {
-        socket.set_nonblocking(true)?;
-        socket.send_to(
-            format!("<30>gatehouse-storage: {line}").as_bytes(),
-            "/run/systemd/journal/dev-log",
-        )
-    });
 }
 
 fn import(

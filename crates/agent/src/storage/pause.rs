@@ -107,13 +107,18 @@ impl Drop for Pause {
 
 /// Stops kubelet, and then all pods that use a local volume.
 pub(super) fn stop_pods() -> Result<()> {
+    stop_pods_within(GRACE)
+}
+
+/// The same, if the pods get this long to shut down.
+pub(super) fn stop_pods_within(grace: Duration) -> Result<()> {
     run::system(&["systemctl", "stop", "kubelet.service"], 120).map_err(anyhow::Error::msg)?;
     let pods = Mounts::read()?.pods.into_values().flatten().collect();
-    for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+    for (signal, timeout) in [(Signal::SIGTERM, grace), (Signal::SIGKILL, GRACE)] {
         for pid in mounts::processes(&pods)? {
             let _ = kill(pid, signal);
         }
-        let deadline = Instant::now() + GRACE;
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if mounts::processes(&pods)?.is_empty() {
                 return Ok(());

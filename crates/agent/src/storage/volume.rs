@@ -10,10 +10,14 @@ use crate::kube_api::{EventType, NewEvent, ObjectMeta, ObjectReference, from_jso
 
 /// The `provisioner` of a StorageClass.
 pub const PROVISIONER: &str = "storage.gatehouse";
+/// The StorageClass of volumes with backups.
+pub const CLASS: &str = "gatehouse";
+/// The StorageClass for applications that replicate their data themselves.
+pub const CLASS_WITHOUT_BACKUP: &str = "gatehouse-no-backup";
 /// The directory with the images and their mount points.
-pub const ROOT: &str = "/var/lib/gatehouse-storage";
+pub const ROOT: &str = crate::layout::VOLUME_ROOT;
 /// The directory with the static volumes of the setting `volumes`.
-pub const STATIC_ROOT: &str = "/var/lib/gatehouse-volumes";
+pub const STATIC_ROOT: &str = crate::layout::STATIC_VOLUME_ROOT;
 /// The controller's certificate and key, without their extensions.
 pub const IDENTITY: &str = "/etc/kubernetes/pki/storage";
 /// The controller's kubeconfig.
@@ -27,6 +31,11 @@ pub const NODE: &str = "storage.gatehouse/node";
 pub const STATIC_NODE: &str = "gatehouse/node";
 /// The annotation that names the current copy.
 pub const COPY: &str = "storage.gatehouse/copy";
+/// The annotation that names the copy which its worker has last mounted.
+pub const MOUNTED_COPY: &str = "storage.gatehouse/mounted-copy";
+/// The annotation with the source and the result of the last move; see [`move_record`]. Any other older copy than the source of the
+/// current one may have writes that the current one lacks.
+pub const MOVED: &str = "storage.gatehouse/moved";
 /// The annotation that keeps pods away during a move or a restore.
 pub const HELD: &str = "storage.gatehouse/held";
 /// The value of [`HELD`] while the volumes of one pod are switched to restored copies, one after the other.
@@ -41,12 +50,12 @@ pub const BACKUP_ERROR: &str = "storage.gatehouse/backup-error";
 pub const RESTORED: &str = "storage.gatehouse/restored";
 /// The annotation with the time of the backup that was restored.
 pub const RESTORED_FROM: &str = "storage.gatehouse/restored-from";
-/// The annotation with the time of a later claim's newest backup, if a cluster's restore has brought back an earlier claim of that name.
-pub const LATER_CLAIM: &str = "storage.gatehouse/later-claim";
 /// The annotation that is `false` for a volume without backups. It comes from the StorageClass's parameter `backup`.
 pub const BACKUP: &str = "storage.gatehouse/backup";
 /// The annotation that is `true` for a volume with snapshots. Its worker maintains it.
 pub const SNAPSHOTS: &str = "storage.gatehouse/snapshots";
+/// The name and the UID in the `claimRef` of a retained volume whose claim is not known.
+pub const UNKNOWN_CLAIM: &str = "unknown";
 pub(super) const FINALIZER: &str = "storage.gatehouse/data";
 pub(super) const LABEL_PREFIX: &str = "volume.gatehouse/";
 
@@ -129,6 +138,27 @@ pub struct Image {
     /// Whether it is mounted, but takes no writes after an error.
     #[serde(default)]
     pub is_read_only: bool,
+    /// The claim that it has last served, if its worker has recorded one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Box<ClaimRecord>>,
+}
+
+/// What a worker remembers about an image's claim, so that the image can be listed again if its PersistentVolume is lost.
+/// The tenant controls its text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimRecord {
+    /// The claim's namespace.
+    pub namespace: String,
+    /// The claim's name.
+    pub name: String,
+    /// The claim's UID.
+    pub uid: String,
+    /// The volume's StorageClass.
+    pub class: String,
+    /// The volume's access modes.
+    pub access_modes: Vec<String>,
+    /// Whether backups include the volume.
+    pub is_backed_up: bool,
 }
 
 impl Image {
@@ -144,7 +174,8 @@ impl Image {
     }
 
     /// `VOLUME.COPY`
-    pub(super) fn stem(&self) -> String {
+    #[must_use]
+    pub fn stem(&self) -> String {
         format!("{}.{}", self.volume, self.copy)
     }
 
@@ -248,6 +279,19 @@ impl Volume {
         claim_reference(&from_json(&self.object["spec"]["claimRef"]).unwrap_or_default())
     }
 
+    /// What its worker remembers about its claim. `None` if it names no particular claim.
+    pub(super) fn claim_record(&self) -> Option<ClaimRecord> {
+        let (spec, uid) = (&self.object["spec"], self.claim_field("uid"));
+        (!uid.is_empty() && uid != UNKNOWN_CLAIM).then(|| ClaimRecord {
+            namespace: self.claim_field("namespace").to_owned(),
+            name: self.claim_field("name").to_owned(),
+            uid: uid.to_owned(),
+            class: from_json(&spec["storageClassName"]).unwrap_or_default(),
+            access_modes: from_json(&spec["accessModes"]).unwrap_or_default(),
+            is_backed_up: self.is_backed_up(),
+        })
+    }
+
     /// Its claim as `NAMESPACE/NAME`, or its own name if it is not bound.
     #[must_use]
     pub fn claim(&self) -> String {
@@ -280,11 +324,32 @@ impl Volume {
         self.is_released() && self.object["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
     }
 
-    /// Whether its data is moved and backed up: it is bound, or a retained image.
+    /// Whether its data is moved and backed up: it is bound, or a retained image. The deletion of its object gives no data up.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
+        self.is_bound() || self.copy().is_some() && !self.is_reclaimed()
+    }
+
+    /// Whether its object should go: its data is not wanted, or it has no claim and the object has been deleted.
+    #[must_use]
+    pub fn is_obsolete(&self) -> bool {
         let is_deleted = self.object["metadata"]["deletionTimestamp"].is_string();
-        self.is_bound() || self.copy().is_some() && !self.is_reclaimed() && !is_deleted
+        !self.is_wanted() || is_deleted && !self.is_bound()
+    }
+
+    /// Whether its current copy was made from this image by a move, and so has all of its writes.
+    #[must_use]
+    pub fn was_moved_from(&self, image: &Image) -> bool {
+        let record = self
+            .copy()
+            .filter(|it| *it > image.copy)
+            .map(|it| move_record(image.copy, it));
+        image.volume == self.name() && record.is_some_and(|it| self.annotation(MOVED) == Some(&it))
+    }
+
+    /// Whether its worker has reported that it has mounted the current copy.
+    pub(super) fn has_been_mounted(&self) -> bool {
+        self.annotation(MOUNTED_COPY).and_then(|it| it.parse().ok()) == self.copy()
     }
 
     /// Whether backups include it.
@@ -348,6 +413,23 @@ impl Inventory {
         }
     }
 
+    /// The images of this worker that have been in service, and that no PersistentVolume names. Each comes with the volume of its
+    /// name, if there is one.
+    pub fn unlisted<'a>(
+        &'a self,
+        worker: &'a str,
+        volumes: &'a [Volume],
+    ) -> impl Iterator<Item = (&'a Image, Option<&'a Volume>)> {
+        let used = self
+            .images
+            .iter()
+            .filter(|it| !it.is_staged && is_name(&it.volume));
+        used.map(|image| (image, volumes.iter().find(|it| it.name() == image.volume)))
+            .filter(move |(image, volume)| {
+                volume.is_none_or(|it| it.node != worker || it.copy() != Some(image.copy))
+            })
+    }
+
     /// The images that pods use although they have no PersistentVolume. They are neither moved nor backed up.
     pub fn unregistered<'a>(&'a self, volumes: &'a [Volume]) -> impl Iterator<Item = &'a str> {
         let names = self.images.iter().map(|it| it.volume.as_str());
@@ -400,6 +482,12 @@ pub(super) fn claim_warning<'a>(
 
 pub(super) fn claim_reference(claim: &ObjectMeta) -> ObjectReference {
     ObjectReference::new("v1", "PersistentVolumeClaim", claim)
+}
+
+/// The value of [`MOVED`]. It names both copies, so that it no longer applies once a restore has replaced the result.
+#[must_use]
+pub fn move_record(source: u64, result: u64) -> String {
+    format!("{source} to {result}")
 }
 
 /// The label of the node on which pods may use a volume.

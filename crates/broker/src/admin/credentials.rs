@@ -1,23 +1,11 @@
 //! The operator's view of service bindings.
 
 use super::protocol::BindingReport;
-use crate::model::record::{Binding, Cluster, OperationKind};
+use crate::model::record::{Binding, Cluster};
 use crate::model::rejection::Rejection;
 use crate::shared::Broker;
 use crate::storage::database::keys;
 use crate::transactions::bindings::{self, Address};
-
-/// The credentials' names of the bindings that are not being deleted. A restore in place deletes the others.
-pub(super) async fn valid(broker: &Broker, cluster: &str) -> Result<Vec<String>, Rejection> {
-    let bindings: Vec<Binding> = broker
-        .transaction()
-        .all(&keys::binding(cluster, ""))
-        .await?;
-    let bound = bindings
-        .into_iter()
-        .filter(|it| it.operation.kind == OperationKind::Bind);
-    Ok(bound.map(|it| it.credential).collect())
-}
 
 /// A cluster's bindings, or the one with this ID. `revokes`: also start to revoke them.
 pub(super) async fn select(

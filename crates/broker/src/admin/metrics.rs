@@ -9,6 +9,7 @@ use daemon::write_metrics;
 use crate::fleet::{Condition, FleetUpgrade, FleetUpgradeState, Summary, Totals};
 use crate::model::infrastructure::Infrastructure;
 use crate::model::record::Phase;
+use crate::storage::disk::BackupDisk;
 
 /// What the metrics are made from.
 #[derive(Default)]
@@ -21,6 +22,7 @@ pub struct Numbers<'a> {
     pub(super) infrastructure: Infrastructure,
     pub(super) clusters: &'a [Summary],
     pub(super) upgrade: Option<&'a FleetUpgrade>,
+    pub(super) backup_disk: Option<BackupDisk>,
     pub(super) backup_interval: Duration,
     pub(super) lanes: Vec<LaneLoad>,
     pub(super) tasks: BTreeMap<(&'static str, &'static str), u64>,
@@ -100,6 +102,10 @@ impl Numbers<'_> {
             gatehouse_broker_offsite_backup_timestamp_seconds = it.taken.unwrap_or(0), for it in offsite_backup.iter();
             /// The age up to which that backup counts as recent.
             gatehouse_broker_offsite_backup_max_age_seconds = it.max_age(), for it in offsite_backup.iter();
+            /// The size of the file system that holds `backups.directory`.
+            gatehouse_broker_backup_disk_size_bytes = it.total_bytes, for it in self.backup_disk.iter();
+            /// The space that new backups may take on that file system: what is free above its reserve, or 0 if it cannot be written.
+            gatehouse_broker_backup_disk_available_bytes = it.room_bytes(), for it in self.backup_disk.iter();
             /// The setting backups.every; 0 if periodic backups are disabled.
             gatehouse_broker_backup_interval_seconds = self.backup_interval.as_secs();
             /// 1 for the state of the latest fleet upgrade: running, stopped, cancelled or done.

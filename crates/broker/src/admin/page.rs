@@ -2,6 +2,8 @@
 //!
 //! The JSON is private to the page. Clusters are searched and paged here, so its size does not grow with the fleet.
 
+use std::sync::PoisonError;
+
 use axum::extract::Query;
 use axum::http::StatusCode;
 use daemon::page::{JSON, METRICS, Request, Response, TEXT, answer};
@@ -77,6 +79,10 @@ fn metrics(broker: &Broker) -> String {
         infrastructure: fleet.infrastructure,
         clusters: &fleet.clusters,
         upgrade: fleet.upgrade.as_ref(),
+        backup_disk: *broker
+            .backup_disk
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner),
         backup_interval: broker.config.backups.every,
         lanes: Lane::ALL.into_iter().map(load).collect(),
         tasks: broker.tasks.values(),

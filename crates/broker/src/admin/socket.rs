@@ -21,7 +21,7 @@ use crate::model::lookup;
 use crate::model::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
 use crate::model::rejection::Rejection;
 use crate::replication;
-use crate::shared::Broker;
+use crate::shared::{Broker, off_api_thread};
 use crate::state::{self, Dump};
 use crate::storage::database::{delete_all, keys};
 use crate::storage::view::wait_until;
@@ -38,14 +38,14 @@ pub(super) async fn serve(listener: &Listener, broker: &Arc<Broker>) -> Infallib
     loop {
         let (stream, broker) = (listener.accept().await, Arc::clone(broker));
         // The client reports a failed exchange.
-        tokio::spawn(async move { timeout(TIMEOUT, exchange(&broker, stream)).await });
+        tokio::spawn(timeout(TIMEOUT, exchange(broker, stream)));
     }
 }
 
-async fn exchange(broker: &Broker, mut stream: UnixStream) -> io::Result<()> {
+async fn exchange(broker: Arc<Broker>, mut stream: UnixStream) -> io::Result<()> {
     let request = read_request(&mut stream, MAX_REQUEST_BYTES).await?;
     let response = match serde_json::from_slice(&request) {
-        Ok(request) => respond(broker, request).await,
+        Ok(request) => off_api_thread(async move || respond(&broker, request).await).await,
         Err(error) => Err(Rejection::Invalid(format!(
             "the broker cannot read the request ({error}): use the version of provisioner that it runs"
         ))),
@@ -62,7 +62,9 @@ async fn respond(broker: &Broker, request: Request) -> Result<Vec<u8>, Rejection
         Request::Cluster { cluster } => details(broker, &cluster),
         Request::Credentials { cluster } => {
             let name = find(broker, &cluster)?.0.name.clone();
-            Ok(encode(Ok(super::credentials::valid(broker, &name).await?)))
+            let mut transaction = broker.transaction();
+            let names = crate::transactions::bindings::valid_credentials(&mut transaction, &name);
+            Ok(encode(Ok(names.await?)))
         }
         Request::Bindings(selection) => bindings(broker, &selection, false).await,
         Request::Unbind(selection) => bindings(broker, &selection, true).await,
@@ -257,7 +259,7 @@ fn find(broker: &Broker, wanted: &str) -> Result<(Arc<Cluster>, bool), Rejection
 /// Waits for the view to show a record's last change, so that the operator's next command sees it.
 async fn catch_up(broker: &Broker, key: &str) -> Result<(), Rejection> {
     if let Some(entry) = broker.transaction().entry(key).await? {
-        wait_until(|| broker.view.snapshot().revision >= entry.modified).await;
+        wait_until(|| broker.view.revision() >= entry.modified).await;
     }
     Ok(())
 }

@@ -13,10 +13,13 @@ use config::broker::Account;
 use zeroize::Zeroizing;
 
 /// Long enough that guessing is futile without a rate limit.
+use crate::storage::view::Records;
+
 const MIN_PASSWORD_CHARS: usize = 16;
 const MAX_PASSWORD_FILE: u64 = 4096;
 
 /// The accounts by name, with the digests of their passwords.
+#[derive(Clone)]
 pub(crate) struct Accounts(BTreeMap<String, (Arc<Account>, Option<Digest>)>);
 
 impl Accounts {
@@ -24,10 +27,33 @@ impl Accounts {
         let mut loaded = BTreeMap::new();
         for account in accounts {
             let password = account.password_file.as_deref().map(read_password);
-            let entry = (Arc::new(account.clone()), password.transpose()?);
-            loaded.insert(account.name.clone(), entry);
+            let mut account = account.clone();
+            // Only the operator names accounts, so no customer can claim this.
+            if account.name == "cloud-foundry" && account.tenant.is_none() {
+                account.marketplace.get_or_insert(true);
+            }
+            loaded.insert(
+                account.name.clone(),
+                (Arc::new(account), password.transpose()?),
+            );
         }
         Ok(Self(loaded))
+    }
+
+    /// An account that has clusters of other tenants is a marketplace, unless its entry says otherwise.
+    pub(crate) fn recognize_marketplaces(&mut self, records: &Records) {
+        for cluster in records.clusters().filter(|it| it.tenant != it.account) {
+            if let Some((account, _)) = self.0.get_mut(&cluster.account)
+                && account.tenant.is_none()
+                && account.marketplace.is_none()
+            {
+                tracing::warn!(
+                    account = account.name,
+                    "an account has clusters of other tenants, and so counts as a marketplace: set its `marketplace`"
+                );
+                Arc::make_mut(account).marketplace = Some(true);
+            }
+        }
     }
 
     /// The account that an `Authorization` header proves. The error has the account that it names, if there is one.

@@ -57,10 +57,11 @@ pub(super) async fn bind(
         None => {
             body.check_service(&broker.plans)?;
             body.required("plan_id")?;
-            Wanted::Access(Access::parse(
-                &body.parameters()?,
-                broker.plans.service.binding_lifetime,
-            )?)
+            let lifetime = match body.is_for_application()? {
+                true => broker.plans.service.application_binding_lifetime,
+                false => broker.plans.service.binding_lifetime,
+            };
+            Wanted::Access(Access::parse(&body.parameters()?, lifetime)?)
         }
     };
     let binding = bindings::bind(&broker, &address(&call), &wanted, None).await?;

@@ -70,7 +70,7 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile, features: ReleaseFeatu
             "additionalProperties": false,
         },
         "max_data_loss": {
-            "description": "The most writes that may be lost when a dead worker's volumes are restored automatically, such as 30m or 1d; 0 for never",
+            "description": "The most writes that may be lost when a dead worker's volumes are restored automatically, such as 30m or 1d; 0 for never. By default they wait for the worker, unless its disk is gone",
             "type": "string",
         },
         "maintenance_window": {
@@ -102,7 +102,7 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile, features: ReleaseFeatu
         "type": "string",
     });
     update["accept_data_loss"] = json!({
-        "description": "Claims, as NAMESPACE/NAME, whose volumes this update may delete with their worker",
+        "description": "Claims, as NAMESPACE/NAME, whose volumes this update may restore from a backup or delete, if their worker is down or leaves",
         "type": "array",
         "items": {"type": "string"},
         "maxItems": MAX_CLAIMS,

@@ -9,7 +9,6 @@ use axum::extract::rejection::BytesRejection;
 use axum::response::{IntoResponse as _, Response};
 use config::broker::Account;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
 use super::request::{Body, Call, check_id};
 use super::response::{accepted, describe_in, polled};
@@ -41,7 +40,10 @@ pub(super) async fn provision(
     let order = Order {
         account: call.account.name.clone(),
         instance_id: call.instance_id,
-        tenant: call.account.tenant.clone().unwrap_or(organization),
+        tenant: match call.account.marketplace {
+            Some(true) => organization,
+            _ => call.account.own_tenant().to_owned(),
+        },
         space,
         plan_id: body.required("plan_id")?,
         parameters: Parameters::parse(&body.parameters()?)?,
@@ -140,30 +142,24 @@ pub(super) async fn restore_points(
         &call.instance_id,
     )
     .await?;
-    let name = cluster
-        .ok_or_else(|| Rejection::NotFound(UNKNOWN_INSTANCE.to_owned()))?
-        .name;
+    let cluster = cluster.ok_or_else(|| Rejection::NotFound(UNKNOWN_INSTANCE.to_owned()))?;
     Ok(Json(
-        json!({"restore_points": read_restore_points(broker, name).await?}),
+        json!({"restore_points": read_restore_points(&broker, &cluster).await?}),
     ))
 }
 
 pub(super) async fn read_restore_points(
-    broker: Arc<Broker>,
-    name: String,
+    broker: &Broker,
+    cluster: &Cluster,
 ) -> Result<Vec<RestorePoint>, Rejection> {
-    /// Each reads a directory, on a thread of its own.
-    static READERS: Semaphore = Semaphore::const_new(4);
-    let turn = READERS.acquire().await;
-    let read = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
-        let points = broker.driver.restore_points(&name);
+    let (driver, name) = (Arc::clone(&broker.driver), cluster.name.clone());
+    let read = broker.point_readers.run(&cluster.tenant, move || {
+        let points = driver.restore_points(&name);
         points.inspect_err(
             |error| tracing::error!(cluster = name, %error, "cannot list the restore points"),
         )
     });
     read.await
-        .ok()
         .and_then(Result::ok)
         .ok_or(Rejection::Unavailable)
 }
@@ -182,8 +178,8 @@ pub(super) async fn last_operation(
     let operation = operation.ok_or_else(|| {
         Rejection::Invalid("the instance has no recent operation with this ID".to_owned())
     })?;
-    let mut body =
-        json!({"state": operation.state, "description": describe_in(&cluster, operation)});
+    let description = describe_in(&cluster, operation, broker.view.awaited(&cluster));
+    let mut body = json!({"state": operation.state, "description": description});
     if let Value::String(description) = &mut body["description"] {
         description.extend(
             notices::of_data(&cluster, &broker.view.situation())

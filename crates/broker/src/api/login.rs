@@ -26,6 +26,7 @@ use super::accounts::Accounts;
 use crate::model::clock::{Millis, rfc3339_seconds};
 use crate::model::rejection::Rejection;
 use crate::storage::database::DatabaseError;
+use crate::storage::view::Records;
 
 /// The ways to log in.
 pub(crate) struct Logins {
@@ -119,6 +120,11 @@ impl Logins {
             provider: provider.transpose().context("oidc")?,
             renewals: Renewals::default(),
         })
+    }
+
+    /// See [`Accounts::recognize_marketplaces`].
+    pub(crate) fn recognize_marketplaces(&mut self, records: &Records) {
+        Arc::make_mut(&mut self.accounts).recognize_marketplaces(records);
     }
 
     fn accounts_of(&self, groups: &[String]) -> Vec<(Arc<Account>, Role)> {

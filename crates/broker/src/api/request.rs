@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{FromRequestParts, Path, Query};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
 use config::broker::{Account, PlansFile};
 use config::error::quoted;
@@ -105,10 +106,9 @@ impl Options {
 impl Body {
     /// Content-Type is not checked: `curl --data` sends the wrong one.
     pub(super) fn parse(bytes: Result<Bytes, BytesRejection>) -> Result<Self, Rejection> {
-        let bytes = bytes.map_err(|error| {
-            Rejection::Invalid(format!(
-                "the body is incomplete or larger than 64 KiB: {error}"
-            ))
+        let bytes = bytes.map_err(|error| match error.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => Rejection::BodyTooLarge,
+            _ => Rejection::Invalid(format!("the body is incomplete: {error}")),
         })?;
         let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let object = serde_json::from_slice(text);
@@ -141,6 +141,15 @@ impl Body {
                 plans.service.id
             ))),
         }
+    }
+
+    /// Whether a bind request names an application, in either of the places that the specification has for it.
+    pub(super) fn is_for_application(&self) -> Result<bool, Rejection> {
+        let resource = Self(self.optional("bind_resource")?.unwrap_or_default());
+        let application: Option<String> = resource
+            .optional("app_guid")?
+            .or(self.optional("app_guid")?);
+        Ok(application.is_some_and(|it| !it.is_empty()))
     }
 
     /// Whether it has `maintenance_info`, which must then be the catalog's.

@@ -6,7 +6,9 @@ use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::model::record::{Cluster, Operation, OperationKind, OperationState, VolumeRequest};
+use crate::model::record::{
+    Chore, Cluster, Operation, OperationKind, OperationState, VolumeRequest,
+};
 use crate::model::rejection::Rejection;
 
 /// How long a platform should wait before it polls again.
@@ -23,6 +25,7 @@ impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         let (status, code) = match self {
             Self::Invalid(_) | Self::NoInstance => (StatusCode::BAD_REQUEST, None),
+            Self::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, None),
             Self::NotFound(_) => (StatusCode::NOT_FOUND, None),
             Self::Gone(_) => (StatusCode::GONE, None),
             Self::Conflict(_) => (StatusCode::CONFLICT, None),
@@ -54,24 +57,41 @@ pub(super) fn state(operation: &Operation) -> Value {
     json!({"state": operation.state, "description": describe(operation, None, None)})
 }
 
-/// What one of a cluster's operations is doing, or its result.
-pub(super) fn describe_in(cluster: &Cluster, operation: &Operation) -> String {
+/// What one of a cluster's operations is doing, or its result. The one in progress is queued behind `awaited`.
+pub(super) fn describe_in(
+    cluster: &Cluster,
+    operation: &Operation,
+    awaited: Option<Chore>,
+) -> String {
     let request = cluster.volumes.request.as_ref();
-    match request.filter(|_| operation.id == cluster.operation.id) {
-        Some(request) => describe(
-            operation,
-            Some(request),
-            cluster.volumes.progress.as_deref(),
-        ),
-        None => describe(operation, None, cluster.progress.as_deref()),
+    let request = request.filter(|_| operation.id == cluster.operation.id);
+    let progress = match request {
+        Some(_) => cluster.volumes.progress.as_deref(),
+        None => cluster.progress.as_deref(),
+    };
+    let [doing, _] = titles(operation, request);
+    match (awaited, &operation.lock_wait, progress) {
+        _ if !operation.is_in_progress() || operation.cancelled_by.is_some() => {
+            describe(operation, request, progress)
+        }
+        (Some(chore), ..) => format!("{doing}: waiting for {} to finish", for_tenant(chore)),
+        (None, Some(lock), None) => format!("{doing}: waiting while {}", lock.holder.for_tenant()),
+        _ => describe(operation, request, progress),
     }
 }
 
-pub(super) fn describe(
-    operation: &Operation,
-    request: Option<&VolumeRequest>,
-    progress: Option<&str>,
-) -> String {
+fn for_tenant(chore: Chore) -> &'static str {
+    match chore {
+        Chore::Replace => "the replacement of a host",
+        Chore::Repair => "a repair of the cluster",
+        Chore::Upgrade => "an upgrade of the cluster",
+        _ if chore.is_backup() => "a scheduled backup",
+        _ => "maintenance of the cluster",
+    }
+}
+
+/// What an operation does, and what it has done.
+fn titles(operation: &Operation, request: Option<&VolumeRequest>) -> [&'static str; 2] {
     let (doing, done) = match operation.kind {
         OperationKind::Create => ("Creating the cluster", "The cluster is ready"),
         OperationKind::Update => ("Updating the cluster", "The cluster is updated"),
@@ -79,7 +99,15 @@ pub(super) fn describe(
         OperationKind::Bind => ("Issuing the kubeconfig", "The kubeconfig is ready"),
         OperationKind::Unbind => ("Revoking the kubeconfig", "The kubeconfig is revoked"),
     };
-    let [doing, done] = request.map_or([doing, done], VolumeRequest::titles);
+    request.map_or([doing, done], VolumeRequest::titles)
+}
+
+pub(super) fn describe(
+    operation: &Operation,
+    request: Option<&VolumeRequest>,
+    progress: Option<&str>,
+) -> String {
+    let [doing, done] = titles(operation, request);
     let Some(failure) = &operation.failure else {
         return match (operation.state, &operation.cancelled_by) {
             (OperationState::Succeeded, _) => done.to_owned(),

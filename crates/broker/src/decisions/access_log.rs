@@ -144,6 +144,13 @@ fn explain_response(status: u16) -> Option<&'static str> {
     })
 }
 
+/// Queries often have secrets, such as the token of a password reset.
+pub(crate) fn remove_queries(log: &mut AccessLog) {
+    for path in log.requests.iter_mut().map(|it| &mut it.path) {
+        path.truncate(path.find('?').unwrap_or(path.len()));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,5 +227,18 @@ mod tests {
         for wrong in ["", "xx", "40x", "6xx", "99", "500-400", "4xx-5xx", "é"] {
             assert_eq!(parse_statuses(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_path_keeps_nothing_of_its_query() {
+        let mut log = AccessLog::default();
+        log.requests.resize_with(2, Default::default);
+        log.requests[0].path = "/reset?token=a?b".to_owned();
+        log.requests[1].path = "/shop".to_owned();
+        remove_queries(&mut log);
+        assert_eq!(
+            [&log.requests[0].path, &log.requests[1].path],
+            ["/reset", "/shop"]
+        );
     }
 }

@@ -5,7 +5,9 @@ use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
 use crate::decisions::orders;
-use crate::model::record::{Cluster, Consent, Phase, ReplaceRequest, Settings, Slot, SlotState};
+use crate::model::record::{
+    Cluster, Consent, DiskLoss, Phase, ReplaceRequest, Settings, SkipBackup, Slot, SlotState,
+};
 use crate::model::rejection::Rejection;
 use crate::model::situation::Situation;
 
@@ -24,13 +26,15 @@ pub enum Command {
         /// Whether its volumes may be lost.
         accept_data_loss: bool,
     },
+    /// Replaces this unreachable node, whose disk is gone.
+    ReplaceLost(String),
     /// Withdraws the request to replace this node.
     CancelReplace(String),
     /// Restores it under its instance ID, whatever its tenant's quota, from this backup or the newest.
     Undelete(Option<String>),
-    /// Deletes it without a final backup.
+    /// Deletes it without a final backup of etcd.
     Delete {
-        /// Whether to do so even if the broker's key opens none of its backups.
+        /// Whether to do so even if the broker's key opens none of its backups, and to keep no host for its volumes.
         accept_data_loss: bool,
     },
 }
@@ -61,10 +65,15 @@ pub(crate) fn run(
         Command::Replace {
             node,
             accept_data_loss,
-        } => replace(cluster, node, *accept_data_loss, at)?,
+        } => {
+            let waiver = accept_data_loss.then_some(Waiver::AcceptDataLoss);
+            replace(cluster, node, waiver, at)?;
+        }
+        Command::ReplaceLost(node) => replace(cluster, node, Some(Waiver::DiskLost), at)?,
         Command::CancelReplace(node) => {
             let slot = find(cluster, node)?;
             slot.consent = None;
+            slot.disk_loss.take_if(|it| *it == DiskLoss::Operator);
             slot.request.take().ok_or_else(|| {
                 Rejection::NotFound(format!("nobody has asked to replace {node}: to stop an automatic replacement, pause the cluster"))
             })?;
@@ -90,7 +99,11 @@ pub(crate) fn run(
                 .operation
                 .requested_by
                 .get_or_insert_with(|| OPERATOR.to_owned());
-            (cluster.phase, cluster.operation.not_before) = (Phase::Deleting, 0);
+            cluster.operation.not_before = 0;
+            cluster.operation.skip_backup = Some(match accept_data_loss {
+                true => SkipBackup::AcceptDataLoss,
+                false => SkipBackup::KeepHosts,
+            });
         }
     }
     Ok(())
@@ -99,10 +112,17 @@ pub(crate) fn run(
 /// The operator, in a cluster's history.
 const OPERATOR: &str = "the operator";
 
+/// Why the operator replaces a host although it has data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waiver {
+    DiskLost,
+    AcceptDataLoss,
+}
+
 fn replace(
     cluster: &mut Cluster,
     node: &str,
-    accept_data_loss: bool,
+    waiver: Option<Waiver>,
     at: &Situation<'_>,
 ) -> Result<(), Rejection> {
     let refuse = |why: &str| {
@@ -111,41 +131,74 @@ fn replace(
         )))
     };
     if let Some(kept) = cluster.kept_hosts.iter_mut().find(|it| it.node == node) {
-        kept.is_given_up |= accept_data_loss;
-        return match accept_data_loss {
-            true => Ok(()),
-            false => refuse(
-                "it is replaced already, and kept for its data; use --accept-data-loss to release it",
+        kept.is_given_up |= waiver.is_some();
+        return match waiver {
+            Some(_) => Ok(()),
+            None => refuse(
+                "it has left already, and is kept for its data; use --disk-lost or --accept-data-loss to release it",
             ),
         };
     }
-    let (role, claims) = (
-        find(cluster, node)?.role,
-        cluster.claims_at_risk(node).join(", "),
-    );
-    if role == Role::Single {
-        return refuse("it is the only host; delete the cluster and undelete it");
-    } else if cluster.phase != Phase::Running
-        || cluster.health.iter().any(|it| it.unknown_since.is_some())
-    {
-        return refuse(
-            "the cluster's API does not respond; revive its masters, or delete the cluster and undelete it",
-        );
-    } else if at.is_paused(cluster) {
-        return refuse("automatic changes are paused; run `provisioner fleet resume` first");
-    } else if !claims.is_empty() && !accept_data_loss {
-        return refuse(&format!(
-            "it holds the volumes of {claims}; use --accept-data-loss to delete them, or to restore them from an old backup"
-        ));
+    let slot = find(cluster, node)?.clone();
+    if let Some(reason) = obstacle(cluster, &slot, waiver, at) {
+        return refuse(&reason);
     }
-    let request = cluster
-        .down_since(node)
-        .map_or(ReplaceRequest::Always, |_| ReplaceRequest::WhileDown);
+    let is_down = cluster.down_since(node).is_some() || cluster.without_api_since().is_some();
+    if cluster.without_api_since().is_some() {
+        // Several masters may need substitutes at once.
+        cluster.substitutions.clear();
+    }
     let slot = find(cluster, node)?;
-    (slot.request, slot.consent) = (Some(request), accept_data_loss.then_some(Consent::Operator));
+    slot.request = Some(match is_down {
+        true => ReplaceRequest::WhileDown,
+        false => ReplaceRequest::Always,
+    });
+    match waiver {
+        Some(Waiver::DiskLost) => slot.disk_loss = slot.disk_loss.or(Some(DiskLoss::Operator)),
+        _ => slot.consent = waiver.map(|_| Consent::Operator),
+    }
     cluster.check_at = 0;
     cluster.attempts.clear();
     Ok(())
+}
+
+/// Why a host cannot be replaced as requested.
+fn obstacle(
+    cluster: &Cluster,
+    slot: &Slot,
+    waiver: Option<Waiver>,
+    at: &Situation<'_>,
+) -> Option<String> {
+    let has_api = cluster.without_api_since().is_none();
+    let is_unreachable = cluster.is_unreachable(&slot.name) || slot.state == SlotState::Dead;
+    let is_running = has_api && cluster.down_since(&slot.name).is_none();
+    let claims = cluster.claims_at_risk(&slot.name).join(", ");
+    let reason = if cluster.phase != Phase::Running {
+        "the cluster is not running"
+    } else if at.is_paused(cluster) {
+        "automatic changes are paused; run `provisioner fleet resume` first"
+    } else if waiver == Some(Waiver::DiskLost) && (!is_unreachable || is_running) {
+        "it responded to the last health check, so its disk is not lost"
+    } else if has_api && slot.role == Role::Single {
+        "it is the only host, and works; delete the cluster and undelete it"
+    } else if has_api && !claims.is_empty() && waiver.is_none() {
+        return Some(format!(
+            "it holds the volumes of {claims}; use --disk-lost if its disk is gone, or --accept-data-loss to delete them or to restore them from their backups"
+        ));
+    } else if has_api {
+        return None;
+    } else if !slot.role.is_master() {
+        "the cluster's API does not respond; revive or replace its masters first"
+    } else if !is_unreachable {
+        "it responds to SSH, but the cluster's API does not; repair it, or restore the cluster in place"
+    } else if cluster.backups.is_empty() {
+        "the cluster has no backup to restore on a new master; revive this one"
+    } else if waiver.is_none() {
+        "a new master would lose the changes since the newest restore point; use --disk-lost if its disk is gone, or else --accept-data-loss"
+    } else {
+        return None;
+    };
+    Some(reason.to_owned())
 }
 
 fn find<'a>(cluster: &'a mut Cluster, node: &str) -> Result<&'a mut Slot, Rejection> {

@@ -55,6 +55,8 @@ impl Permit {
 pub(crate) enum Refusal {
     /// Nobody has accepted the loss of these claims' volumes.
     Claims(Vec<String>),
+    /// A reset would delete superseded data of these claims, which is not backed up yet.
+    Superseded(Vec<String>),
     /// It was to be removed without a drain, but is up.
     Recovered,
     /// It is in use, or its retention has not expired.
@@ -85,7 +87,9 @@ pub(crate) fn decide(
         Asset::Host(key) => has_left(cluster, key, at)?,
         Asset::Backup { index, others } => is_superseded(cluster, index, others, at),
         Asset::Archive => {
-            cluster.phase == Phase::Deleted && purge_at(cluster, at).is_some_and(|it| it <= at.now)
+            cluster.phase == Phase::Deleted
+                && cluster.kept_hosts.is_empty()
+                && purge_at(cluster, at).is_some_and(|it| it <= at.now)
         }
     };
     let expiry = match asset {
@@ -116,15 +120,25 @@ fn check_node(
         .rollbacks
         .iter()
         .filter(|it| volumes::is_too_old(cluster, &slot.name, *it.1, at));
+    // Without a backup, a volume has nothing to wait for once its disk is gone.
+    let is_gone =
+        |claim: &String| slot.disk_loss.is_some() && !is_up && !facts.rollbacks.contains_key(claim);
     let needed: Vec<String> = claims
         .iter()
+        .filter(|it| !is_gone(it))
         .chain(too_old.map(|it| it.0).filter(|it| !claims.contains(it)))
         .filter(|it| !slot.may_lose(it))
         .cloned()
         .collect();
-    match needed.is_empty() {
-        true => Ok(()),
-        false => Err(Refusal::Claims(needed)),
+    if !needed.is_empty() {
+        return Err(Refusal::Claims(needed));
+    }
+    // A node that is down is not reset, and its host is kept.
+    let is_reset = is_up || slot.state == SlotState::Leaving;
+    let superseded = slot.rolled_back.iter().filter(|it| !slot.may_lose(it));
+    match Vec::from_iter(superseded.cloned()) {
+        claims if is_reset && !claims.is_empty() => Err(Refusal::Superseded(claims)),
+        _ => Ok(()),
     }
 }
 
@@ -134,14 +148,14 @@ fn has_left(cluster: &Cluster, key: &str, at: &Situation<'_>) -> Result<bool, Re
         .iter()
         .position(|it| cluster.key_of(&it.node) == key)
     {
-        return Ok(release_at(cluster, index, at) <= at.now);
+        return Ok(release_at(cluster, index, at).is_some_and(|it| it <= at.now));
     }
     if let Some(slot) = cluster
         .slots
         .iter()
         .find(|it| cluster.key_of(&it.name) == key)
     {
-        return Ok(slot.state == SlotState::Releasing && slot.rolled_back.is_empty());
+        return Ok(slot.state == SlotState::Releasing && !slot.has_unsaved_data());
     }
     // An interrupted `acquire` has a number that this record gave out. Any other host is newer than the record.
     let number = key.rsplit('-').next().and_then(|it| it.parse::<u32>().ok());
@@ -167,16 +181,22 @@ fn is_superseded(cluster: &Cluster, index: usize, others: OtherBytes, at: &Situa
     backup.is_expired || index >= config.keep || is_over_quota
 }
 
-/// When one of the kept hosts may be released. After a gap in the clock, its time starts again.
-pub(crate) fn release_at(cluster: &Cluster, index: usize, at: &Situation<'_>) -> Millis {
+/// When one of the kept hosts may be released; `None` if no time releases it. After a gap in the clock, its time starts again.
+pub(crate) fn release_at(cluster: &Cluster, index: usize, at: &Situation<'_>) -> Option<Millis> {
     let kept = &cluster.kept_hosts[index];
-    let is_surplus = index + MAX_KEPT_HOSTS < cluster.kept_hosts.len();
-    match kept.is_given_up || is_surplus || cluster.phase != Phase::Running {
-        true => 0,
-        false => after(
+    let newer = cluster.kept_hosts[index + 1..].iter();
+    let is_surplus = newer.filter(|it| !it.awaits_consent).count() >= MAX_KEPT_HOSTS;
+    if !kept.is_needed() {
+        Some(0)
+    } else if kept.awaits_consent {
+        purge_at(cluster, at).filter(|_| cluster.phase == Phase::Deleted)
+    } else if is_surplus || cluster.phase != Phase::Running {
+        Some(0)
+    } else {
+        Some(after(
             kept.since.min(at.now).max(at.controls.steady_since),
             at.config.maintenance.keep_replaced_for,
-        ),
+        ))
     }
 }
 
@@ -194,6 +214,13 @@ impl Refusal {
                 FailureKind::DataLoss,
                 format!(
                     "removing {name} would delete volumes that cannot be moved: delete their claims, or list them in the parameter accept_data_loss: {}",
+                    claims.join(", ")
+                ),
+            ),
+            Self::Superseded(claims) => (
+                FailureKind::DataLoss,
+                format!(
+                    "removing {name} would delete data that a restore has superseded, and that is not backed up yet: try again after the next restore point, or list these claims in the parameter accept_data_loss: {}",
                     claims.join(", ")
                 ),
             ),

@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use config::net::format_duration;
 use config::roles::Role;
 
 use crate::decisions::slots::Review;
-use crate::decisions::{applications, volumes};
+use crate::decisions::{applications, control_plane, volumes};
 use crate::driver::{NodeFacts, Report};
 use crate::model::bounds::{MAX_ITEMS, bounded, bounded_to, claims_per_node, cut};
-use crate::model::clock::{Millis, after, rfc3339_seconds};
+use crate::model::clock::{Millis, after};
 use crate::model::record::{
-    Chore, Cluster, Consent, Domain, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings,
-    Stage,
+    Chore, Cluster, Consent, DiskLoss, Domain, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest,
+    Settings, SlotState, Stage, WaitingVolumes,
 };
 use crate::model::situation::Situation;
 
@@ -70,8 +69,12 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
             .workers_down
             .is_none()
             .then(|| since(before.unknown_since)),
+        unreachable: report.unreachable.clone(),
         ..Health::default()
     };
+    if report.claims.is_none() {
+        (health.claims, health.at_risk) = (before.claims, before.at_risk);
+    }
     // A spare brings room for volumes.
     let workers = cluster
         .members(Role::Worker)
@@ -95,8 +98,13 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         match facts.is_up {
             Some(true) if slot.is_member() || slot.is_departing() => {
                 slot.stage = Stage::Joined;
-                slot.rolled_back.clear();
-                slot.request.take_if(|it| *it == ReplaceRequest::WhileDown);
+                // The loss that was accepted has not happened.
+                let is_withdrawn = slot
+                    .request
+                    .take_if(|it| *it == ReplaceRequest::WhileDown)
+                    .is_some();
+                slot.consent
+                    .take_if(|it| is_withdrawn || (known.is_some() && *it != Consent::Operator));
             }
             Some(false) => {
                 health.down.insert(
@@ -107,21 +115,38 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
             // Without the API nothing is known of the nodes, and their time starts again.
             _ => {}
         }
+        if facts.is_up == Some(true) || (slot.is_member() && report.responds(&slot.name)) {
+            slot.disk_loss = None;
+        }
+        if let Some(claims) = report.superseded.get(&slot.name) {
+            // An early restore point backs them up.
+            if !claims.is_empty() && (known.is_some() || slot.rolled_back.is_empty()) {
+                cluster.volumes.claims_changed = now;
+            }
+            slot.rolled_back = bounded(claims);
+        }
         if slot.request.is_none() && !cluster.operation.is_in_progress() {
             slot.consent = None;
         }
         if let Some(claims) = report.claims_on(&slot.name).filter(|it| !it.is_empty()) {
+            let mut fixed = claims.clone();
+            fixed.retain(|it| !report.is_portable(&slot.name, it));
             if expects_spare || !report.without_room.contains(&slot.name) {
-                let fixed = Vec::from_iter(
-                    claims
-                        .iter()
-                        .filter(|it| !report.is_portable(&slot.name, it))
-                        .cloned(),
-                );
+                let at_risk =
+                    Vec::from_iter(fixed.iter().filter(|_| slot.disk_loss.is_none()).cloned());
                 health.at_risk.extend(
-                    (fixed != claims)
-                        .then(|| (slot.name.clone(), bounded_to(&fixed, listed_claims))),
+                    (at_risk != claims)
+                        .then(|| (slot.name.clone(), bounded_to(&at_risk, listed_claims))),
                 );
+            }
+            if facts.is_up == Some(false) {
+                let pods = report.waiting_pods.get(&slot.name);
+                let waiting = WaitingVolumes {
+                    pods: bounded_to(pods.map_or(&[], Vec::as_slice), listed_claims),
+                    backed_up: facts.rollbacks.values().min().copied(),
+                    without_backup: bounded_to(&fixed, listed_claims),
+                };
+                health.waiting.insert(slot.name.clone(), waiting);
             }
             health
                 .claims
@@ -158,7 +183,9 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         in_outage: Vec::new(),
         at: *at,
     };
-    let has_work = review.has_work(cluster) || !review.rescues(cluster).is_empty();
+    let has_work = review.has_work(cluster)
+        || !review.rescues(cluster).is_empty()
+        || control_plane::recovery(cluster, at).is_some();
     if let Some(health) = &mut cluster.health {
         health.needs_replacement = has_work;
         if !has_work && health.problems.is_empty() {
@@ -171,59 +198,60 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
 fn record_volumes(cluster: &mut Cluster, report: &Report, at: &Situation<'_>) {
     if report.claims.is_some() {
         let protected = BTreeSet::from_iter(report.protected.iter().map(|it| cut(it)));
-        cluster.volumes.exist = !protected.is_empty();
+        volumes::note_claims(cluster, &protected, at.now);
         cluster
             .volumes
             .backups
             .retain(|it| protected.contains(&it.claim));
     }
-    let limit = format_duration(&volumes::max_data_loss(cluster, &at.config.backups));
     for (node, rollbacks) in &report.rollbacks {
-        let too_old = Vec::from_iter(
-            rollbacks
-                .iter()
-                .filter(|it| volumes::is_too_old(cluster, node, *it.1, at)),
-        );
-        let (Some(health), Some(oldest)) =
-            (&mut cluster.health, too_old.iter().map(|it| *it.1).min())
-        else {
-            continue;
-        };
+        let too_old = rollbacks
+            .iter()
+            .filter(|it| volumes::is_too_old(cluster, node, *it.1, at));
+        let too_old = Vec::from_iter(too_old.map(|it| it.0.clone()));
         // Without an entry, all its claims are at risk already.
-        if let Some(claims) = health.at_risk.get_mut(node) {
-            claims.extend(too_old.iter().map(|it| it.0.clone()));
+        let at_risk = cluster
+            .health
+            .as_mut()
+            .and_then(|it| it.at_risk.get_mut(node));
+        if let Some(claims) = at_risk.filter(|_| !too_old.is_empty()) {
+            claims.extend(too_old);
             *claims = bounded(claims);
         }
-        health.volume_notices.push(format!(
-            "restoring the volumes of {node} would lose the changes since {}, which exceeds {limit}: to restore them, raise the parameter max_data_loss",
-            rfc3339_seconds(oldest)
-        ));
     }
 }
 
 /// Records that a node is about to go, and what is lost or goes back in time with it.
 pub(crate) fn record_removal(cluster: &mut Cluster, node: &str, facts: &NodeFacts, now: Millis) {
-    record_loss(
-        cluster,
-        node,
-        facts.claims.as_deref().unwrap_or_default(),
-        now,
-    );
+    let lost = facts.claims.as_deref().unwrap_or_default();
     if let Some(slot) = cluster.slot_mut(node) {
         // If it stays after all, it has to join again.
         slot.stage = Stage::Joining;
+        if slot.state == SlotState::Leaving {
+            // Its reset leaves nothing to keep it for.
+            slot.rolled_back.clear();
+        }
+        if slot.disk_loss == Some(DiskLoss::Operator) {
+            record_superseded(cluster, node, lost);
+        }
     }
-    record_rollbacks(cluster, node, facts);
+    record_loss(cluster, node, lost, now);
+    record_superseded(cluster, node, facts.rollbacks.keys());
 }
 
-/// Records that a node's disk has newer data of the claims that are about to be restored.
-pub(crate) fn record_rollbacks(cluster: &mut Cluster, node: &str, facts: &NodeFacts) {
-    if let Some(slot) = cluster
-        .slot_mut(node)
-        .filter(|_| !facts.rollbacks.is_empty())
-    {
-        let claims = BTreeSet::from_iter(slot.rolled_back.iter().chain(facts.rollbacks.keys()));
-        slot.rolled_back = bounded(&Vec::from_iter(claims.into_iter().cloned()));
+/// Records that a node's disk has newer data of the claims that are about to be restored, unless its provider knows better.
+pub(crate) fn record_superseded<'a>(
+    cluster: &mut Cluster,
+    node: &str,
+    claims: impl IntoIterator<Item = &'a String>,
+) {
+    let slot = cluster.slot_mut(node);
+    if let Some(slot) = slot.filter(|it| it.disk_loss != Some(DiskLoss::Provider)) {
+        let mut all = BTreeSet::from_iter(claims.into_iter().cloned());
+        if !all.is_empty() {
+            all.extend(slot.rolled_back.drain(..));
+            slot.rolled_back = bounded(&Vec::from_iter(all));
+        }
     }
 }
 
@@ -233,6 +261,7 @@ fn record_loss(cluster: &mut Cluster, node: &str, claims: &[String], now: Millis
         at: now,
         node: node.to_owned(),
         claims: bounded(claims),
+        is_disk_lost: cluster.slot(node).is_some_and(|it| it.disk_loss.is_some()),
         by_operator: cluster
             .slot(node)
             .is_some_and(|it| it.consent == Some(Consent::Operator)),

@@ -3,21 +3,23 @@
 //! A tenant can make its own tasks hang, so no tenant's first task waits until another tenant's has finished. A first task that the
 //! tenant has asked for starts at once. The broker's own chores are all due together after a restart, so those are paced: each waits
 //! only for tasks that are not slow yet. A tenant's further tasks need room in the lane, and take at most the tenant's share of it.
+//! Chores do not count against requests, so a restore never waits for scheduled backups, while those do wait for restores.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use config::broker::Operations;
 
-use crate::decisions::schedule::{Lane, Task};
+use crate::decisions::schedule::{Lane, Origin, Task};
 
 /// A task that has run for this long is waiting for its cluster, and loads the broker little.
 const SLOW_TASK: Duration = Duration::from_secs(15);
 const SLOW_BACKUP: Duration = Duration::from_secs(60);
 
-/// The tasks that run in one lane.
+/// The tasks that run in one lane, as far as they count against further ones of one origin.
 pub(crate) struct LaneLoad<'a> {
     lane: Lane,
+    origin: Origin,
     config: &'a Operations,
     by_tenant: HashMap<&'a str, TenantLoad>,
     running: usize,
@@ -33,11 +35,12 @@ struct TenantLoad {
 }
 
 impl<'a> LaneLoad<'a> {
-    /// `running` has the tenant of each task, and the time since its start.
+    /// `running` has each task of the lane, with its tenant and the time since its start.
     pub(crate) fn new(
         lane: Lane,
+        origin: Origin,
         config: &'a Operations,
-        running: impl Iterator<Item = (&'a str, Duration)>,
+        running: impl Iterator<Item = (Task, &'a str, Duration)>,
     ) -> Self {
         let slow = if lane == Lane::Backups {
             SLOW_BACKUP
@@ -46,13 +49,15 @@ impl<'a> LaneLoad<'a> {
         };
         let mut load = Self {
             lane,
+            origin,
             config,
             by_tenant: HashMap::new(),
             running: 0,
             recent: 0,
             recent_tenants: 0,
         };
-        for (tenant, age) in running {
+        let counted = running.filter(|it| origin == Origin::Broker || it.0.origin() == origin);
+        for (_, tenant, age) in counted {
             let own = load.by_tenant.entry(tenant).or_default();
             own.running += 1;
             load.running += 1;
@@ -65,18 +70,17 @@ impl<'a> LaneLoad<'a> {
         load
     }
 
-    pub(crate) fn may_start(&self, tenant: &str, task: Task) -> bool {
-        match (self.by_tenant.get(tenant), task) {
-            (None, Task::Chore(_)) => self.recent_tenants < self.pace(),
-            (None, _) => true,
+    pub(crate) fn may_start(&self, tenant: &str) -> bool {
+        match (self.by_tenant.get(tenant), self.origin) {
+            (None, Origin::Broker) => self.recent_tenants < self.pace(),
+            (None, Origin::Tenant) => true,
             (Some(own), _) => own.running < self.share() && self.has_room(),
         }
     }
 
     /// Whether no task at all can start, which saves a walk through the queue.
     pub(crate) fn is_closed(&self) -> bool {
-        let has_only_chores = matches!(self.lane, Lane::Maintenance | Lane::Checks);
-        has_only_chores && self.recent_tenants >= self.pace() && !self.has_room()
+        self.origin == Origin::Broker && self.recent_tenants >= self.pace() && !self.has_room()
     }
 
     fn capacity(&self) -> usize {
@@ -137,6 +141,11 @@ mod tests {
 
     /// `running` has each task's tenant and its age in seconds.
     fn may_start(tenant: u8, task: Task, running: &[(u8, u64)]) -> bool {
+        may_start_beside(tenant, task, task, running)
+    }
+
+    /// The same, while the running tasks are of the kind `other`.
+    fn may_start_beside(tenant: u8, task: Task, other: Task, running: &[(u8, u64)]) -> bool {
         let config = fixtures::config().operations;
         let named = Vec::from_iter(
             running
@@ -145,10 +154,11 @@ mod tests {
         );
         let load = LaneLoad::new(
             task.lane(),
+            task.origin(),
             &config,
-            named.iter().map(|(name, age)| (name.as_str(), *age)),
+            named.iter().map(|(name, age)| (other, name.as_str(), *age)),
         );
-        let result = load.may_start(&tenant.to_string(), task);
+        let result = load.may_start(&tenant.to_string());
         assert!(!(result && load.is_closed()));
         result
     }
@@ -186,6 +196,13 @@ mod tests {
                 "{task:?}"
             );
         }
+    }
+
+    #[test]
+    fn scheduled_backups_wait_for_restores_and_not_the_reverse() {
+        assert!(may_start_beside(0, Task::Volumes, BACKUP, &[(0, 1); 64]));
+        assert!(!may_start_beside(0, BACKUP, Task::Volumes, &[(0, 99); 2]));
+        assert!(!may_start(0, Task::Volumes, &[(0, 99); 2]));
     }
 
     #[test]

@@ -80,6 +80,7 @@ pub(crate) fn create(
         substitutions: Vec::new(),
         awaits_substitute: false,
         losses: Vec::new(),
+        control_plane_restored: None,
         slots: Vec::new(),
         kept_hosts: Vec::new(),
         slots_created: 0,
@@ -169,7 +170,7 @@ pub(crate) fn update(
                 || cluster
                     .slots
                     .iter()
-                    .any(|it| it.consent == Some(Consent::Tenant(claims.clone()))))
+                    .any(|slot| claims.iter().all(|it| slot.may_lose(it))))
             && (cluster.target_release.is_some()
                 || !change.upgrades
                 || cluster.release.version >= latest.version);
@@ -234,7 +235,7 @@ pub(crate) fn cancel(cluster: &mut Cluster, user: &str) -> Result<(), Rejection>
     Ok(())
 }
 
-/// Records which volumes an update may delete. A held host whose claims are all named is replaced.
+/// Records which volumes an update may delete. Those that it names on a held worker are restored, if they have backups.
 fn accept_loss(cluster: &mut Cluster, shape: &Shape, claims: &[String]) -> Result<(), Rejection> {
     let mut is_used = claims.is_empty() || shape.workers < cluster.shape.workers;
     for index in 0..cluster.slots.len() {
@@ -242,10 +243,16 @@ fn accept_loss(cluster: &mut Cluster, shape: &Shape, claims: &[String]) -> Resul
         let held = cluster
             .down_since(name)
             .map_or(&[][..], |_| cluster.claims_at_risk(name));
-        let is_given_up = !held.is_empty() && held.iter().all(|it| claims.contains(it));
+        let is_given_up = held.iter().any(|it| claims.contains(it));
+        let slot = &cluster.slots[index];
+        // Several updates can name a held worker's claims.
+        let earlier = held
+            .iter()
+            .filter(|it| is_given_up && slot.may_lose(it) && !claims.contains(it));
+        let accepted = Vec::from_iter(earlier.chain(claims).cloned());
         let slot = &mut cluster.slots[index];
         if slot.request.is_none() || is_given_up {
-            slot.consent = (!claims.is_empty()).then(|| Consent::Tenant(claims.to_vec()));
+            slot.consent = (!claims.is_empty()).then_some(Consent::Tenant(accepted));
         }
         if is_given_up {
             slot.request.get_or_insert(ReplaceRequest::WhileDown);
@@ -253,7 +260,7 @@ fn accept_loss(cluster: &mut Cluster, shape: &Shape, claims: &[String]) -> Resul
         }
     }
     is_used.then_some(()).ok_or_else(|| {
-        invalid("accept_data_loss", "has no effect: reduce workers in the same update, or name all claims of a worker that is down")
+        invalid("accept_data_loss", "has no effect: reduce workers in the same update, or name a claim of a worker that is down")
     })
 }
 

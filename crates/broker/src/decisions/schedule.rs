@@ -1,9 +1,13 @@
 //! What is due for a cluster, and when. Pure.
 
+mod turns;
+
 use std::time::Duration;
 
 use config::broker::{BrokerConfig, Operations};
+use serde::{Deserialize, Serialize};
 
+pub(crate) use self::turns::{NextTry, RunningTasks, awaited, is_interrupted, next_try};
 use crate::decisions::gate;
 use crate::decisions::slots;
 use crate::model::clock::{Millis, after, plausible};
@@ -13,18 +17,19 @@ use crate::model::record::{
 };
 use crate::model::situation::Situation;
 
-/// Certificates that expire this soon are renewed even if a rollout has yet to reach the cluster.
-const URGENT_CERTIFICATE_DAYS: i64 = 21;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);
 /// A platform notices a new cluster within one `Retry-After`, and then binds.
 const TIME_TO_BIND: Duration = Duration::from_secs(10);
 /// How soon a cluster whose backup has no volumes is backed up again, once it has some.
 const FIRST_VOLUME_BACKUP: Duration = Duration::from_secs(10 * 60);
+/// How soon a restore point may follow the last one once the claims have changed. A tenant can change them all the time.
+const POINT_AFTER_NEW_CLAIM: Duration = Duration::from_secs(5 * 60);
 /// One attempt at a bind or an unbind. The cluster's other bindings wait for it.
 const BINDING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a worker thread does for one record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a worker thread does for one record. Its claim in the store holds it, by its [name](Task::name).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Task {
     /// The cluster's operation.
     Order,
@@ -32,7 +37,15 @@ pub(crate) enum Task {
     Volumes,
     /// The binding's operation.
     Binding,
+    #[serde(untagged)]
     Chore(Chore),
+}
+
+/// Who wants a task. Each lane has a queue for either, so that no request waits behind a chore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Tenant,
+    Broker,
 }
 
 /// Each lane has its own capacity, so that slow work of one kind delays no other.
@@ -54,6 +67,13 @@ impl Task {
             Self::Chore(Chore::Check) => Lane::Checks,
             Self::Volumes | Self::Chore(Chore::Backup | Chore::VolumeBackup) => Lane::Backups,
             Self::Chore(_) => Lane::Maintenance,
+        }
+    }
+
+    pub(crate) fn origin(self) -> Origin {
+        match self {
+            Self::Chore(_) => Origin::Broker,
+            _ => Origin::Tenant,
         }
     }
 
@@ -96,26 +116,34 @@ impl Lane {
     }
 }
 
-/// The cluster's next task outside the backups' lane. A delete waits for the backup that it has cancelled, because it takes one itself.
+/// The cluster's next task outside the backups' lane. `beside` is its running task in that lane.
 pub(crate) fn next(
     cluster: &Cluster,
-    is_backing_up: bool,
+    beside: Option<Task>,
     at: &Situation<'_>,
 ) -> Option<(Millis, Task)> {
-    if cluster.operation.is_doing(OperationKind::Delete) && is_backing_up {
-        return None;
-    }
     if cluster.operation.is_in_progress() && cluster.volume_request().is_none() {
-        return Some((next_attempt(&cluster.operation, at), Task::Order));
+        return turns::may_run_beside(Task::Order, beside, cluster)
+            .then(|| (next_attempt(&cluster.operation, at), Task::Order));
     }
-    most_urgent(cluster, at, |it| !it.is_backup())
+    let ahead = turns::is_request_next(cluster, at).then_some(Task::Volumes);
+    most_urgent(cluster, at, |it| {
+        let may_run_beside = |other| turns::may_run_beside(Task::Chore(it), other, cluster);
+        !it.is_backup() && may_run_beside(beside) && may_run_beside(ahead)
+    })
 }
 
-/// Its next task in the backups' lane.
-pub(crate) fn next_backup(cluster: &Cluster, at: &Situation<'_>) -> Option<(Millis, Task)> {
+/// Its next task in the backups' lane. `beside` is its running task outside that lane.
+pub(crate) fn next_backup(
+    cluster: &Cluster,
+    beside: Option<Task>,
+    at: &Situation<'_>,
+) -> Option<(Millis, Task)> {
     let operation = &cluster.operation;
     if cluster.volume_request().is_some() {
-        return Some((next_attempt(operation, at), Task::Volumes));
+        let has_turn = turns::may_run_beside(Task::Volumes, beside, cluster)
+            && turns::chore_ahead(cluster, at).is_none();
+        return has_turn.then(|| (next_attempt(operation, at), Task::Volumes));
     }
     // The cluster itself is backed up between its changes, and its volumes during them too.
     most_urgent(cluster, at, |chore| match chore {
@@ -139,11 +167,11 @@ fn most_urgent(
 
 /// The earliest start of an operation's next attempt.
 pub(crate) fn next_attempt(operation: &Operation, at: &Situation<'_>) -> Millis {
-    plausible(
-        operation.not_before,
-        backoff(operation.failures, &at.config.operations),
-        at.now,
-    )
+    let mut longest = backoff(operation.failures, &at.config.operations);
+    if operation.lock_wait.is_some() {
+        longest = longest.max(turns::LONGEST_LOCK_POLL);
+    }
+    plausible(operation.not_before, longest, at.now)
 }
 
 /// Every chore that the cluster needs, with its earliest start.
@@ -159,7 +187,7 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
     let sweep_at = cluster
         .sweep_at
         .map(|it| plausible(it, config.provider.timeout, now));
-    let kept = (0..cluster.kept_hosts.len()).map(|it| gate::release_at(cluster, it, at));
+    let kept = (0..cluster.kept_hosts.len()).filter_map(|it| gate::release_at(cluster, it, at));
     let mut wanted = vec![
         (
             Chore::Release,
@@ -167,7 +195,8 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
         ),
         (
             Chore::Purge,
-            gate::purge_at(cluster, at).filter(|_| sweep_at.is_none()),
+            gate::purge_at(cluster, at)
+                .filter(|_| sweep_at.is_none() && cluster.kept_hosts.is_empty()),
         ),
     ];
     if cluster.phase == Phase::Running {
@@ -178,12 +207,14 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
             .first()
             .filter(|it| !at.policy.lacks_key(it));
         let (volumes, volumes_every) = (&cluster.volumes, config.backups.volumes_every);
-        // Restore points need a backup with their password.
-        let has_points = volumes.exist
-            && usable.is_some_and(|it| it.has_volumes)
-            && !every.is_zero()
-            && !volumes_every.is_zero();
-        let point = plausible(after(volumes.last_run, volumes_every), volumes_every, now);
+        // A cluster's restore starts from a backup file.
+        let has_points = usable.is_some() && !every.is_zero() && !volumes_every.is_zero();
+        let has_other_claims = (volumes.last_run + 1..=now).contains(&volumes.claims_changed);
+        let interval = match has_other_claims {
+            true => volumes_every.min(POINT_AFTER_NEW_CLAIM),
+            false => volumes_every,
+        };
+        let point = plausible(after(volumes.last_run, interval), interval, now);
         let backup = match (usable, &cluster.health) {
             (Some(last), _) => {
                 let lacks_volumes = volumes.exist && !last.has_volumes;
@@ -245,8 +276,7 @@ pub(crate) fn is_urgent(cluster: &Cluster, shape: &Shape) -> bool {
 fn needs_repair(cluster: &Cluster, at: &Situation<'_>) -> bool {
     // A new binary finds drift in every cluster at once. That is left to its rollout, unless the cluster is in trouble.
     let may_repair = || {
-        let days = cluster.health.as_ref().and_then(|it| it.certificate_days);
-        days.is_some_and(|it| it <= URGENT_CERTIFICATE_DAYS)
+        cluster.has_expiring_certificate()
             || cluster
                 .settings
                 .iter()
@@ -324,11 +354,47 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_without_volumes_gets_restore_points_and_a_new_claim_gets_one_early() {
+        let mut cluster = fixtures::running();
+        assert_eq!(when(&cluster, Chore::VolumeBackup), None);
+        cluster.backups.push(crate::model::record::Backup {
+            file: String::new(),
+            taken: MONDAY - HOUR,
+            release: cluster.release.clone(),
+            bytes: 0,
+            keys: Vec::new(),
+            has_volumes: false,
+            is_expired: false,
+        });
+        let mut due = |last_run, claims: &[&str]| {
+            cluster.volumes.last_run = last_run;
+            let claims = claims.iter().map(ToString::to_string).collect();
+            crate::decisions::volumes::note_claims(&mut cluster, &claims, MONDAY);
+            when(&cluster, Chore::VolumeBackup).unwrap()
+        };
+        assert_eq!(due(MONDAY - MINUTE, &[]), MONDAY + 14 * MINUTE);
+        assert_eq!(due(MONDAY - MINUTE, &["shop/db"]), MONDAY + 4 * MINUTE);
+        assert_eq!(due(MONDAY, &["shop/db"]), MONDAY + 15 * MINUTE);
+    }
+
+    #[test]
+    fn a_pause_holds_a_repair_back_until_a_certificate_is_about_to_expire() {
+        let mut cluster = fixtures::running();
+        (cluster.drift, cluster.is_paused, cluster.check_at) =
+            (Drift::Harmless, true, MONDAY + MINUTE);
+        for (days, chore) in [(22, Chore::Check), (21, Chore::Repair)] {
+            cluster.health.as_mut().unwrap().certificate_days = Some(days);
+            let task = next(&cluster, None, &fixtures::at(MONDAY)).unwrap().1;
+            assert_eq!(task, Task::Chore(chore));
+        }
+    }
+
+    #[test]
     fn a_new_cluster_is_left_alone_for_its_first_binding() {
         let (mut cluster, config) = (fixtures::running(), fixtures::config());
         (cluster.health, cluster.check_at) = (None, first_check(&config, MONDAY));
         let check = (MONDAY + 10_000, Task::Chore(Chore::Check));
-        assert_eq!(next(&cluster, false, &fixtures::at(MONDAY)), Some(check));
+        assert_eq!(next(&cluster, None, &fixtures::at(MONDAY)), Some(check));
     }
 
     #[test]
@@ -337,11 +403,11 @@ mod tests {
         (cluster.drift, cluster.check_at) = (Drift::Harmless, MONDAY + MINUTE);
         let at = fixtures::at(MONDAY);
         assert_eq!(
-            next(&cluster, true, &at),
+            next(&cluster, Some(Task::Chore(Chore::Backup)), &at),
             Some((0, Task::Chore(Chore::Repair)))
         );
         assert_eq!(
-            next_backup(&cluster, &at),
+            next_backup(&cluster, Some(Task::Chore(Chore::Repair)), &at),
             Some((0, Task::Chore(Chore::Backup)))
         );
         let attempt = Attempt {

@@ -118,9 +118,9 @@ fn cannot_join(slot: &Slot) -> bool {
     slot.stage != Stage::Joined && (slot.unfit.is_some() || slot.join_failures >= JOIN_ATTEMPTS)
 }
 
-/// Sets aside the hosts that have left with data that is newer than what was restored.
+/// Sets aside the hosts that have left with data that no backup has.
 pub(crate) fn keep_for_data(cluster: &mut Cluster, now: Millis) {
-    let has_data = |it: &mut Slot| it.state == SlotState::Releasing && !it.rolled_back.is_empty();
+    let has_data = |it: &mut Slot| it.state == SlotState::Releasing && it.has_unsaved_data();
     for slot in cluster.slots.extract_if(.., has_data) {
         cluster.kept_hosts.extend(slot.host.map(|host| KeptHost {
             node: slot.name,
@@ -128,6 +128,8 @@ pub(crate) fn keep_for_data(cluster: &mut Cluster, now: Millis) {
             claims: slot.rolled_back,
             since: now,
             is_given_up: false,
+            awaits_consent: slot.awaits_consent,
+            is_backed_up: slot.is_backed_up,
         }));
     }
 }

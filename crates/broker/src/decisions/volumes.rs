@@ -1,7 +1,9 @@
 //! How old a volume's backup may be, and what a backup has achieved. Pure.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use config::broker::Backups;
 
 use crate::driver::{BackupReport, BackupRules};
@@ -22,17 +24,14 @@ fn longest_gap(config: &Backups, is_frequent: bool) -> Option<Duration> {
     (!config.every.is_zero()).then_some(gap.max(SHORTEST_GAP))
 }
 
-/// The writes that an automatic restore may lose. By default, no more than working restore points would.
-pub(crate) fn max_data_loss(cluster: &Cluster, config: &Backups) -> Duration {
-    let chosen = cluster.shape.parameters.max_data_loss();
-    chosen.or(longest_gap(config, true)).unwrap_or(SHORTEST_GAP)
-}
-
-/// Whether restoring a node's volume from a backup of this time would lose more than its tenant allows.
+/// Whether restoring a node's volume from a backup of this time needs its tenant's consent.
 ///
-/// What counts is the time from the backup to the node's failure, however long its replacement then waits.
+/// By default it does, unless the node's disk is gone. The tenant's `max_data_loss` gives that consent in advance, and limits
+/// the time from the backup to the node's failure, however long its replacement then waits.
 pub(crate) fn is_too_old(cluster: &Cluster, node: &str, taken: Millis, at: &Situation<'_>) -> bool {
-    let limit = max_data_loss(cluster, &at.config.backups);
+    let Some(limit) = cluster.shape.parameters.max_data_loss() else {
+        return cluster.slot(node).is_none_or(|it| it.disk_loss.is_none());
+    };
     // Times from before a gap in the clock cannot be compared.
     let failed = cluster
         .down_since(node)
@@ -91,7 +90,7 @@ pub(crate) fn rules<'a>(
     };
     for other in fleet.filter(|it| it.tenant == cluster.tenant && it.name != cluster.name) {
         let volumes = &other.volumes;
-        let makes_room = other.phase == Phase::Running && volumes.exist && !at.is_paused(other);
+        let makes_room = other.phase == Phase::Running && !at.is_paused(other);
         let history = if makes_room {
             volumes.stored_bytes.saturating_sub(volumes.needed_bytes)
         } else {
@@ -102,6 +101,21 @@ pub(crate) fn rules<'a>(
         rules.needed_elsewhere += other.backup_bytes() - history;
     }
     rules
+}
+
+/// Records the claims that a check has found to need backups. There may be too many to list.
+pub(crate) fn note_claims(cluster: &mut Cluster, claims: &BTreeSet<String>, now: Millis) {
+    let volumes = &mut cluster.volumes;
+    let hash = |claim: &String| {
+        let hash = digest(&SHA256, claim.as_bytes());
+        let first = hash.as_ref().first_chunk();
+        u32::from_be_bytes(*first.expect("a SHA-256 has 32 bytes"))
+    };
+    let checksum = claims.iter().map(hash).fold(0, u32::wrapping_add);
+    if volumes.claims_checksum != checksum {
+        (volumes.claims_checksum, volumes.claims_changed) = (checksum, now);
+    }
+    volumes.exist = !claims.is_empty();
 }
 
 /// Records a backup that began at `at`.
@@ -262,8 +276,9 @@ mod tests {
                 &fixtures::at(failed + waited),
             )
         };
-        assert!(!is_refused(None, 59 * MINUTE, 48 * HOUR));
-        assert!(is_refused(None, 61 * MINUTE, 0));
+        assert!(is_refused(None, 0, 48 * HOUR));
+        assert!(!is_refused(Some("1h"), 59 * MINUTE, 48 * HOUR));
+        assert!(is_refused(Some("1h"), 61 * MINUTE, 0));
         assert!(!is_refused(Some("1d"), 23 * HOUR, 0));
         assert!(is_refused(Some("0"), 0, 0));
     }

@@ -102,8 +102,15 @@ pub(crate) fn target(
             .backups
             .first()
             .map(|it| config.backups.directory.join(&cluster.name).join(&it.file)),
+        spared: cluster
+            .slots
+            .iter()
+            .filter(|it| it.awaits_consent)
+            .map(|it| it.name.clone())
+            .collect(),
         is_being_deleted: cluster.operation.kind == OperationKind::Delete
             && cluster.operation.is_in_progress(),
+        valid_bindings: None,
         order: None,
         hosts: contacted
             .filter_map(|it| Some((it.name.clone(), it.host.clone()?)))

@@ -1,5 +1,7 @@
 //! What the broker and the provisioner tell each other about volumes' backups.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::model::clock::Millis;
@@ -13,6 +15,19 @@ pub struct VolumeChange<'a> {
     /// When it did so.
     pub requested: Millis,
     /// The bounds of an undo point.
+    pub rules: BackupRules,
+}
+
+/// A request for a restore point of the data that restores have superseded on one worker.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct SupersededBackup<'a> {
+    /// The worker.
+    pub node: &'a str,
+    /// Whether it has left the cluster. Its pods are then stopped, and all its volumes count.
+    pub has_left: bool,
+    /// The name of the restore point.
+    pub point: &'a str,
+    /// Its bounds.
     pub rules: BackupRules,
 }
 
@@ -45,6 +60,8 @@ pub struct BackupReport {
     pub expired_files: Vec<String>,
     /// Whether the repository was damaged.
     pub was_repaired: bool,
+    /// The workers that could not be read in full, each with the claims that are known to have failed.
+    pub unsaved: BTreeMap<String, Vec<String>>,
 }
 
 /// One volume of a backup.

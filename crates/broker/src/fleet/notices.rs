@@ -5,7 +5,7 @@ use tenant_api::VolumeUsage;
 
 use crate::decisions::{gate, volumes};
 use crate::model::clock::{DAY, Millis, rfc3339, rfc3339_seconds};
-use crate::model::record::{Chore, Cluster, Phase, Slot, SlotState, VolumeBackup};
+use crate::model::record::{Chore, Cluster, Phase, Slot, SlotState, VolumeBackup, WaitingVolumes};
 use crate::model::situation::Situation;
 
 /// How long a loss is shown.
@@ -86,22 +86,21 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
         .iter()
         .filter(|it| at.now < it.at + LOSS_MILLIS);
     let lost = recent.map(|it| {
+        let (claims, date) = (it.claims.join(", "), &rfc3339(it.at)[..10]);
+        if it.is_disk_lost {
+            return format!(
+                "the volumes of {claims} had no backup, and were lost with the disk of {} on {date}: delete their claims",
+                it.node
+            );
+        }
         format!(
-            "the volumes of {} were deleted with {} on {}, as the {} had accepted",
-            it.claims.join(", "),
+            "the volumes of {claims} were deleted with {} on {date}, as the {} had accepted",
             it.node,
-            &rfc3339(it.at)[..10],
             if it.by_operator { "operator" } else { "tenant" }
         )
     });
-    let held = held(cluster).map(|it| {
-        format!(
-            "{} is down, and is held for the volumes of {}: to give them up, delete the claims or list them in the parameter accept_data_loss",
-            it.name,
-            cluster.claims_at_risk(&it.name).join(", ")
-        )
-    });
-    let stranded = stranded(cluster).map(|it| {
+    let held = held(cluster).map(|it| of_held(cluster, it));
+    let stranded = stranded(cluster).chain(given_up(cluster)).map(|it| {
         format!(
             "{} is down, and the volumes of {} are unavailable until they are on another worker",
             it.name,
@@ -112,13 +111,8 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
         .health
         .iter()
         .flat_map(|it| it.volume_notices.clone());
-    let kept = cluster.kept_hosts.iter().enumerate().map(|(index, it)| {
-        format!(
-            "the disk of {} has newer data of {}, and is kept until {}: ask the operator if you need it",
-            it.node,
-            it.claims.join(", "),
-            rfc3339_seconds(gate::release_at(cluster, index, at).max(at.now))
-        )
+    let control_plane = cluster.control_plane_restored.filter(|it| at.now < it + LOSS_MILLIS).map(|it| {
+        format!("the control plane was lost, and was restored from the newest restore point at {}: apply later changes to Kubernetes objects again", rfc3339_seconds(it))
     });
     let unprotected = volumes::at_risk(cluster, at)
         .map(|it| without_backup(it, it.failure.as_ref().map(|it| &*it[1])));
@@ -128,10 +122,118 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
     lost.chain(held)
         .chain(stranded)
         .chain(restored)
-        .chain(kept)
+        .chain(control_plane)
+        .chain(of_superseded(cluster, at))
         .chain(unprotected)
         .chain(damaged)
         .collect()
+}
+
+/// Which pods wait for a worker, what a restore in its place would lose, and the command that accepts it.
+fn of_held(cluster: &Cluster, slot: &Slot) -> String {
+    let at_risk = cluster.claims_at_risk(&slot.name);
+    let mut text = format!(
+        "{} is down, and is held for the volumes of {}",
+        slot.name,
+        at_risk.join(", ")
+    );
+    let waiting = cluster
+        .health
+        .as_ref()
+        .and_then(|it| it.waiting.get(&slot.name));
+    let WaitingVolumes {
+        pods,
+        backed_up,
+        without_backup,
+    } = waiting.cloned().unwrap_or_default();
+    if !pods.is_empty() {
+        text += &format!("; the pods {} wait for it", pods.join(", "));
+    }
+    if let Some(time) = backed_up {
+        text += &format!(
+            "; a restore would lose the writes since {}",
+            rfc3339_seconds(time)
+        );
+    }
+    if !without_backup.is_empty() {
+        text += &format!(
+            "; {} would be lost without a backup",
+            without_backup.join(", ")
+        );
+    }
+    // The list may end with the number of further claims.
+    let named = Vec::from_iter(at_risk.iter().filter(|it| is_plain(it)).map(String::as_str));
+    text + &format!(
+        ": wait until it returns, or accept that loss with `gatehouse update {} --set accept_data_loss={}`",
+        name_in_command(cluster),
+        named.join(",")
+    )
+}
+
+/// The writes that are in no volume in service, and where they are.
+fn of_superseded(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
+    let failure = cluster.volumes.superseded_failure.as_ref();
+    let next = failure.map_or_else(
+        || format!(
+            "it is backed up with the next restore point for which that host and the cluster respond, or by `gatehouse volume backup {}`",
+            name_in_command(cluster)
+        ),
+        |it| format!("its last backup failed, because {}", it.for_tenant()),
+    );
+    let on_disk = |node: &str, claims: &[String]| match claims {
+        [] => format!("the disk of {node} may have data that no backup has"),
+        _ => format!("the disk of {node} has newer data of {}", claims.join(", ")),
+    };
+    let members = cluster
+        .slots
+        .iter()
+        .filter(|it| it.is_member() && !it.rolled_back.is_empty());
+    let members = members.map(|it| format!("{}: {next}", on_disk(&it.name, &it.rolled_back)));
+    let kept = cluster
+        .kept_hosts
+        .iter()
+        .enumerate()
+        .filter(|it| it.1.is_needed());
+    let kept = kept.map(|(index, it)| {
+        let until = gate::release_at(cluster, index, at);
+        let until = until.map(|it| format!(" until {}", rfc3339_seconds(it.max(at.now))));
+        let next = match it.is_backed_up {
+            true if it.claims.is_empty() => "its volumes are backed up, but host paths are not, so ask the operator if you need those",
+            true => "it cannot be backed up, so ask the operator if you need it",
+            false => &next,
+        };
+        format!(
+            "{}, and is kept{}: {next}",
+            on_disk(&it.node, &it.claims),
+            until.unwrap_or_default()
+        )
+    });
+    let saved = cluster.volumes.superseded.iter().map(|it| {
+        format!(
+            "the data of {} that a restore had superseded on {} is in the restore point {point}, until you delete that: to read it, run `gatehouse volume restore {} {} --point {point} --as recovered`",
+            it.claims.join(", "),
+            it.node,
+            name_in_command(cluster),
+            it.claims.first().filter(|it| is_plain(it)).map_or("CLAIM", String::as_str),
+            point = it.point,
+        )
+    });
+    members.chain(kept).chain(saved).collect()
+}
+
+/// The name by which the client knows a cluster. A platform's instance ID can be any text.
+fn name_in_command(cluster: &Cluster) -> &str {
+    Some(&*cluster.instance_id)
+        .filter(|it| is_plain(it))
+        .unwrap_or("CLUSTER")
+}
+
+/// Whether a shell and the client take a text as one argument, unchanged.
+fn is_plain(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it))
 }
 
 pub(super) fn without_backup(volume: &VolumeBackup, cause: Option<&str>) -> String {
@@ -163,6 +265,15 @@ pub(super) fn stranded(cluster: &Cluster) -> impl Iterator<Item = &Slot> {
     dead.filter(|it| !cluster.claims_on(&it.name).is_empty())
 }
 
+/// The workers that are down, and whose volumes no longer wait for them.
+fn given_up(cluster: &Cluster) -> impl Iterator<Item = &Slot> {
+    cluster.members(Role::Worker).filter(|it| {
+        cluster.down_since(&it.name).is_some()
+            && !cluster.claims_at_risk(&it.name).is_empty()
+            && !has_needed_volumes(cluster, it)
+    })
+}
+
 /// The hosts that are down and stay for their volumes.
 pub(crate) fn held(cluster: &Cluster) -> impl Iterator<Item = &Slot> {
     let down = cluster
@@ -182,6 +293,18 @@ pub(super) fn has_needed_volumes(cluster: &Cluster, slot: &Slot) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_worker_whose_loss_is_accepted_has_a_notice_until_it_has_left() {
+        let mut cluster = crate::fixtures::running();
+        crate::fixtures::down(&mut cluster, &["worker-4"], 0);
+        let claims = &mut cluster.health.as_mut().unwrap().claims;
+        claims.insert("worker-4".to_owned(), vec!["shop/db".to_owned()]);
+        let counts = |cluster: &Cluster| [held(cluster).count(), given_up(cluster).count()];
+        assert_eq!(counts(&cluster), [1, 0]);
+        cluster.slots[3].consent = Some(crate::model::record::Consent::Operator);
+        assert_eq!(counts(&cluster), [0, 1]);
+    }
 
     #[test]
     fn a_volume_is_full_when_its_file_system_has_no_blocks_or_no_inodes() {

@@ -3,10 +3,10 @@
 use super::{Problem, Reporter, notices, verb};
 use crate::decisions::health;
 use crate::decisions::schedule::{self, Task};
-use crate::decisions::{limits, volumes};
+use crate::decisions::{control_plane, limits, volumes};
 use crate::model::clock::{DAY, Millis, after};
 use crate::model::record::{
-    Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, UpgradeState,
+    Chore, Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, Stage, UpgradeState,
 };
 
 /// A failed update is rolled back, so it needs attention only for this long.
@@ -75,31 +75,43 @@ impl Reporter<'_> {
                     });
                 }
             }
-            let replace_after = self.at.config.maintenance.replace_after;
-            let without_api = cluster.health.as_ref().and_then(|it| it.unknown_since);
-            if without_api.is_some_and(|since| after(since, replace_after) <= self.at.now) {
+            problems.extend(
+                self.of_lost_hosts(cluster)
+                    .iter()
+                    .map(|it| problem("replace", 0, it)),
+            );
+        }
+        if cluster.phase == Phase::Failed && cluster.slots.is_empty() && !cluster.backups.is_empty()
+        {
+            let text = format!(
+                "its restore has failed, and its backups are intact: fix the cause, and run `provisioner fleet undelete {}`",
+                cluster.name
+            );
+            problems.push(problem("create", 0, &text));
+        }
+        for kept in &cluster.kept_hosts {
+            if kept.awaits_consent && kept.is_needed() && cluster.phase == Phase::Running {
+                let when = if kept.is_backed_up {
+                    ""
+                } else {
+                    " once it responds"
+                };
                 let text = format!(
-                    "no API server responds, so the broker replaces no host: if the only master or most masters are lost for good, run `provisioner fleet delete {0} --skip-backup`, and then `provisioner fleet undelete {0}`",
-                    cluster.name
+                    "{1} is kept for data that the backups may lack: its volumes are backed up{when}, and host paths must be copied by hand; if its disk is gone, run `provisioner fleet replace {0} {1} --disk-lost`, and to give its data up, use --accept-data-loss instead",
+                    cluster.name, kept.node
                 );
                 problems.push(problem("replace", 0, &text));
             }
-            if limits::are_most_workers_down(cluster, &cluster.shape) {
-                problems.push(problem("replace", 0, "most workers are down, so none is replaced: revive them, or use `provisioner fleet replace`"));
-            }
-            // A claim may also have appeared since a working host's replacement was requested.
-            let waits = |it: &&Slot| {
-                it.request.is_some()
-                    && cluster.down_since(&it.name).is_none()
-                    && notices::has_needed_volumes(cluster, it)
-            };
-            for slot in notices::held(cluster).chain(cluster.slots.iter().filter(waits)) {
-                let text = format!(
-                    "{1} is held for its volumes: to delete them, or restore an old backup of them, run `provisioner fleet replace {0} {1} --accept-data-loss`",
-                    cluster.name, slot.name
-                );
-                problems.push(problem("replace", 0, &text));
-            }
+        }
+        let failure = cluster.volumes.superseded_failure.as_ref();
+        if let Some(failure) =
+            failure.filter(|it| cluster.phase == Phase::Running && !it.is_tenants())
+        {
+            problems.push(problem(
+                "backup",
+                0,
+                &format!("superseded data is not backed up: {failure}"),
+            ));
         }
         for volume in volumes::at_risk(cluster, &self.at) {
             let text = notices::without_backup(volume, volume.failure.as_ref().map(|it| &*it[0]));
@@ -143,6 +155,65 @@ impl Reporter<'_> {
             }
         }
         problems
+    }
+
+    /// Why a running cluster's hosts are not replaced. No advice here erases data that a responding host has.
+    fn of_lost_hosts(&self, cluster: &Cluster) -> Vec<String> {
+        let (name, mut texts) = (&cluster.name, Vec::new());
+        let if_lost = |slot: &Slot| {
+            format!(
+                "revive it; if its disk is gone, run `provisioner fleet replace {name} {} --disk-lost`",
+                slot.name
+            )
+        };
+        let is_awaited =
+            |slot: &&Slot| cluster.is_unreachable(&slot.name) && slot.disk_loss.is_none();
+        let replace_after = self.at.config.maintenance.replace_after;
+        let is_overdue = |since| after(since, replace_after) <= self.at.now;
+        if cluster.without_api_since().is_some_and(is_overdue) {
+            let masters = cluster.members(cluster.shape.master_role());
+            for slot in masters
+                .filter(|it| it.stage != Stage::Unused)
+                .filter(is_awaited)
+            {
+                texts.push(format!(
+                    "{} is unreachable, and no API server responds without it: {}, which restores the control plane on a new host and leaves the workers running",
+                    slot.name,
+                    if_lost(slot)
+                ));
+            }
+            let has_failed = cluster
+                .attempts
+                .get(&Chore::Replace)
+                .is_some_and(|it| it.failures > 0);
+            if has_failed || control_plane::recovery(cluster, &self.at).is_none() {
+                texts.push(format!(
+                    "no API server responds, so the broker replaces no worker: if the cluster cannot be recovered on its hosts, run `provisioner fleet delete {name} --skip-backup`, which first backs up the volumes that it can reach, and then `provisioner fleet undelete {name}`"
+                ));
+            }
+        }
+        if limits::are_most_workers_down(cluster, &cluster.shape) {
+            texts.push("most workers are down, so none is replaced: revive them, or use `provisioner fleet replace`".to_owned());
+        }
+        // A claim may also have appeared since a working host's replacement was requested.
+        let waits = |it: &&Slot| {
+            it.request.is_some()
+                && cluster.without_api_since().is_none()
+                && cluster.down_since(&it.name).is_none()
+                && notices::has_needed_volumes(cluster, it)
+        };
+        for slot in notices::held(cluster).chain(cluster.slots.iter().filter(waits)) {
+            let remedy = match slot.disk_loss {
+                None if cluster.is_unreachable(&slot.name) => if_lost(slot),
+                None if cluster.down_since(&slot.name).is_none() => format!(
+                    "ask the tenant to delete the claims, or run `provisioner fleet replace {name} {} --cancel`",
+                    slot.name
+                ),
+                _ => "repair it, or ask the tenant to accept their loss".to_owned(),
+            };
+            texts.push(format!("{} is held for its volumes: {remedy}", slot.name));
+        }
+        texts
     }
 }
 

@@ -221,7 +221,10 @@ pub struct Node {
     pub claims: Vec<String>,
     /// Whether the operator or the tenant has asked for its replacement.
     pub replace_requested: bool,
-    /// If it has left, and is kept for the newer data of its claims: when it is released.
+    /// Whether it has left, and is kept for the newer data of its claims.
+    #[serde(default, rename = "kept")]
+    pub is_kept: bool,
+    /// If so: when it is released, unless no time releases it.
     #[serde(default)]
     pub kept_until: Option<Seconds>,
 }

@@ -129,6 +129,7 @@ impl Pool {
                 hosts: leases.list(&request.cluster),
                 zones: leases.zones(),
                 stopped: Vec::new(),
+                lost: Vec::new(),
             })
         })
     }

@@ -72,6 +72,24 @@ pub struct Listing {
     /// The keys of the hosts that are powered off. A provider that lists any has the verb `start`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped: Vec<String>,
+    /// The keys of the hosts whose machines and disks no longer exist.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
+}
+
+/// What the provider knows about the hosts that a health check could not reach.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SilentHosts {
+    /// The keys of those that it has now been asked to power on.
+    pub(crate) started: Vec<String>,
+    /// See [`Listing::lost`].
+    pub(crate) lost: Vec<String>,
+}
+
+/// The response to `clusters`, which a provider need not have.
+#[derive(Deserialize)]
+struct ClusterListing {
+    clusters: Vec<String>,
 }
 
 /// The request of `start`. It creates nothing.
@@ -204,20 +222,51 @@ impl Provider<'_> {
         Ok(hosts)
     }
 
-    /// Starts those of the request's hosts that the provider lists as stopped, and returns their keys.
-    pub(crate) fn start_stopped(&self, request: &Start) -> Result<Vec<String>, Failure> {
+    /// Every cluster that has a host.
+    pub(crate) fn clusters(&self) -> Result<Vec<String>, Failure> {
+        let output = self.call("clusters", &serde_json::json!({}))?;
+        Ok(parse::<ClusterListing>("clusters", &output)?.clusters)
+    }
+
+    /// The host of a key that [`Provider::list`] has returned.
+    pub(crate) fn describe(
+        &self,
+        cluster: &str,
+        tenant: &str,
+        role: Role,
+        key: &str,
+    ) -> Result<Host, Failure> {
+        self.acquire(&Acquire {
+            cluster: cluster.to_owned(),
+            key: key.to_owned(),
+            tenant: tenant.to_owned(),
+            role,
+            // The size is a minimum, so the smallest one resizes nothing.
+            size: Size::Small,
+            tenant_limit: None,
+            zones: Vec::new(),
+            reserved_addresses: Vec::new(),
+            cloud_config: None,
+        })
+    }
+
+    /// Starts those of the request's hosts that the provider lists as stopped, and reports the cluster's lost ones.
+    pub(crate) fn start_stopped(&self, request: &Start) -> Result<SilentHosts, Failure> {
         let brief = Program {
             timeout: self.0.timeout.min(START_TIMEOUT),
             ..self.0.clone()
         };
         let provider = Provider(&brief);
-        let stopped = provider.listing(&request.cluster)?.stopped;
+        let Listing { stopped, lost, .. } = provider.listing(&request.cluster)?;
         let mut request = request.clone();
         request.keys.retain(|key| stopped.contains(key));
         if !request.keys.is_empty() {
             provider.call("start", &request)?;
         }
-        Ok(request.keys)
+        Ok(SilentHosts {
+            started: request.keys,
+            lost,
+        })
     }
 
     pub(crate) fn resize(&self, request: &Resize) -> Result<(), Failure> {

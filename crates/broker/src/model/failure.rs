@@ -16,6 +16,33 @@ pub struct Failure {
     /// The nodes at fault: those that are unreachable, were skipped, or fail a preflight check that another host could pass.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
+    /// Who holds the lock that caused it. A locked worker is skipped, so the kind need not be [`FailureKind::Locked`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lock_holder: Option<LockHolder>,
+}
+
+/// Who holds the lock of a host, according to that host. A tenant can make its own hosts report any of these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LockHolder {
+    /// A task that has lost its claim, such as one of the previous leader.
+    Broker,
+    /// An operator's command.
+    Operator,
+    /// The lock does not say.
+    #[serde(other)]
+    Unknown,
+}
+
+impl LockHolder {
+    /// A clause for the tenant.
+    pub(crate) fn for_tenant(self) -> &'static str {
+        match self {
+            Self::Broker => "an earlier task of the broker holds the lock of a host",
+            Self::Operator => "an operator is working on the cluster",
+            Self::Unknown => "another process holds the lock of a host",
+        }
+    }
 }
 
 /// The kinds of [`Failure`].
@@ -66,6 +93,7 @@ impl Failure {
             kind,
             message: daemon::output::printable(&message),
             nodes: Vec::new(),
+            lock_holder: None,
         }
     }
 
@@ -74,6 +102,22 @@ impl Failure {
     pub fn on(mut self, nodes: impl IntoIterator<Item = String>) -> Self {
         self.nodes.extend(nodes);
         self
+    }
+
+    /// The same failure, with the holder of the lock that caused it, if one did.
+    #[must_use]
+    pub fn held_by(self, lock_holder: Option<LockHolder>) -> Self {
+        Self {
+            lock_holder,
+            ..self
+        }
+    }
+
+    /// Who holds the lock that caused it. `None` if it has another cause.
+    #[must_use]
+    pub fn lock_holder(&self) -> Option<LockHolder> {
+        let unknown = (self.kind == FailureKind::Locked).then_some(LockHolder::Unknown);
+        self.lock_holder.or(unknown)
     }
 
     /// Whether the tenant's own objects are the cause.
@@ -99,13 +143,16 @@ impl Failure {
     /// The cause, without the platform's addresses, paths and commands.
     #[must_use]
     pub fn for_tenant(&self) -> String {
+        if let Some(holder) = self.lock_holder {
+            return holder.for_tenant().to_owned();
+        }
         match self.kind {
             FailureKind::Blocked => return format!("a worker cannot be drained: {}", self.message),
             FailureKind::DataLoss | FailureKind::Rejected => &self.message,
             FailureKind::Incomplete => "a worker is down or has failed",
             FailureKind::NoCapacity => "no suitable host is available",
             FailureKind::Provider => "the host provider failed",
-            FailureKind::Locked => "an operator is working on the cluster",
+            FailureKind::Locked => LockHolder::Unknown.for_tenant(),
             FailureKind::Unreachable | FailureKind::Outage => "a host is unreachable",
             FailureKind::Timeout => "the operation timed out",
             FailureKind::Invalid => "a host or the service's configuration failed a check",

@@ -22,7 +22,8 @@ use crate::model::rejection::Rejection;
 pub(crate) const MAX_CLAIMS: usize = 100;
 /// A namespace, a slash and a name.
 const MAX_CLAIM_BYTES: usize = 63 + 1 + 253;
-const CLAIMS: &str = r#"must be a list of up to 100 claims, such as ["default/data-db-0"]"#;
+const CLAIMS: &str =
+    r#"must be a list of up to 100 claims or retained volumes, such as ["default/data-db-0"]"#;
 
 /// What a tenant has chosen for a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +84,7 @@ impl Parameters {
         if claims.len() > MAX_CLAIMS
             || claims
                 .iter()
-                .any(|it| !it.contains('/') || it.len() > MAX_CLAIM_BYTES)
+                .any(|it| !is_claim_or_volume(it) || it.len() > MAX_CLAIM_BYTES)
         {
             return Err(invalid("accept_data_loss", CLAIMS));
         }
@@ -96,7 +97,12 @@ impl Parameters {
                 "applies only together with restore or restore_volumes",
             ));
         }
-        let max_data_loss: Option<String> = field(given, "max_data_loss")?;
+        let max_data_loss: Option<String> = field(given, "max_data_loss").map_err(|_| {
+            invalid(
+                "max_data_loss",
+                r#"must be a duration with its unit, such as "1h" or "0s""#,
+            )
+        })?;
         let checked = max_data_loss.as_deref().map(duration).transpose();
         checked.map_err(|reason| invalid("max_data_loss", reason))?;
         Ok(Self {
@@ -174,6 +180,11 @@ fn field<T: DeserializeOwned>(
 ) -> Result<Option<T>, Rejection> {
     let value = given.get(name).map(T::deserialize).transpose();
     value.map_err(|reason| invalid(name, reason))
+}
+
+/// A retained volume has no claim, and goes by its own name. Other bare words are refused, because they could name a whole host.
+pub(crate) fn is_claim_or_volume(name: &str) -> bool {
+    name.contains('/') || tenant_api::is_unclaimed_volume(name)
 }
 
 #[cfg(test)]

@@ -25,11 +25,11 @@ pub use controls::Controls;
 pub(crate) use controls::LONGEST_GAP;
 pub use domain::Domain;
 pub use host::Host;
-pub use operation::{Operation, OperationKind, OperationState};
+pub use operation::{LockWait, Operation, OperationKind, OperationState, SkipBackup};
 pub use rollout::{Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState};
-pub use slot::{Consent, KeptHost, ReplaceRequest, Slot, SlotState, Stage};
+pub use slot::{Consent, DiskLoss, KeptHost, ReplaceRequest, Slot, SlotState, Stage};
 pub(crate) use token_keys::TOKEN_LIFETIME;
 pub use token_keys::TokenKeys;
-pub use volumes::{VolumeBackup, Volumes};
+pub use volumes::{SupersededData, VolumeBackup, Volumes, WaitingVolumes};
 
 pub use super::parameters::VolumeRequest;

@@ -3,12 +3,18 @@
 /// Also the response for another account's instance.
 pub(crate) const UNKNOWN_INSTANCE: &str = "there is no service instance with this ID";
 
+/// The largest body of a request to either API.
+pub(crate) const MAX_BODY_BYTES: usize = 64 * 1024;
+
 /// Why a request is not accepted. The text is for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// The request is malformed.
     #[error("{0}")]
     Invalid(String),
+    /// The request's body is above the limit.
+    #[error("the request's body is larger than the limit of {} KiB: send less", MAX_BODY_BYTES / 1024)]
+    BodyTooLarge,
     /// The object does not exist, or is another account's.
     #[error("{0}")]
     NotFound(String),

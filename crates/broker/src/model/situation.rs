@@ -63,7 +63,8 @@ impl Situation<'_> {
     pub(crate) fn holds(&self, chore: Chore, cluster: &Cluster) -> bool {
         let is_exempt =
             chore == Chore::Reconfigure && self.controls.allows_settings && !cluster.is_paused;
-        chore.is_change() && self.is_paused(cluster) && !is_exempt
+        let is_renewal = chore == Chore::Repair && cluster.has_expiring_certificate();
+        chore.is_change() && self.is_paused(cluster) && !is_exempt && !is_renewal
     }
 
     pub(crate) fn is_window_open(&self, cluster: &Cluster) -> bool {

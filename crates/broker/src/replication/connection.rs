@@ -1,5 +1,6 @@
 //! The private protocol between brokers: lines of JSON over TLS. A file's content follows its line.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -23,21 +24,35 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For each read and write. A broker that is busy with a call sends spaces.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: u64 = 256 << 20;
-/// What a copy leaves free on its disk, which may also hold etcd.
-const RESERVE_BYTES: u64 = 1 << 30;
+/// So many paths fit into a request.
+pub(super) const MAX_SUSPECTS: usize = 16;
 
 /// A connection starts with the token. Each call gets a `Result`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
     /// To the leader, as are the next two.
     Clusters,
+    /// Returns the cluster's current manifest.
+    Refresh(String, Refresh),
+    /// What 0.3.0 has in place of [`Call::Refresh`].
     List(String),
+    /// To any broker, as are the next two. One of 0.3.0 responds only while it leads.
     Read(String, PathBuf),
+    /// Returns the cluster's saved manifest.
+    Manifest(String),
+    /// Returns the state of the backups' disk.
+    Disk,
     /// To a follower: this cluster has a new backup. If the leader `waits`, the follower responds when it has that.
-    Changed {
-        cluster: String,
-        waits: bool,
-    },
+    Changed { cluster: String, waits: bool },
+}
+
+/// What the leader does, besides comparing the sizes and times of a cluster's files with its manifest.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Refresh {
+    /// It reads these files.
+    pub suspects: BTreeSet<PathBuf>,
+    /// Whether it asks the other brokers for data that it lacks.
+    pub merges: bool,
 }
 
 /// The calling side.
@@ -110,7 +125,7 @@ impl Peer {
         receive::<Result<T, String>>(&mut self.0, MAX_RESPONSE_BYTES)?.map_err(io::Error::other)
     }
 
-    /// Creates `to` as a copy of one of the leader's files. Does nothing if that file is gone.
+    /// Creates `to` as a copy of one of the other broker's files. Does nothing if that file is gone.
     pub(super) fn fetch(&mut self, cluster: &str, path: &Path, to: &Path) -> io::Result<()> {
         let call = Call::Read(cluster.to_owned(), path.to_owned());
         let Some(Version { bytes, modified }) = self.call(&call)? else {
@@ -121,12 +136,6 @@ impl Peer {
             .create_new(true)
             .mode(0o600)
             .open(to)?;
-        let disk = nix::sys::statvfs::fstatvfs(&file)?;
-        if disk.blocks_available() * disk.fragment_size() < bytes.saturating_add(RESERVE_BYTES) {
-            return Err(io::Error::other(
-                "the backups' disk would have less than 1 GiB free: free some space",
-            ));
-        }
         if io::copy(&mut (&mut self.0).take(bytes), &mut file)? < bytes {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

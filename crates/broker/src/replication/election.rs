@@ -1,10 +1,14 @@
 //! Registers this broker, and makes it the leader when there is none.
 
+use std::fs;
+
 use anyhow::{Context as _, Result, anyhow, ensure};
 
 use super::environment::Environment;
-use super::roster::{Member, Replica, Roster, leader_key, member_key, replica_key};
+use super::roster::{Member, Replica, Roster, leader_key, member_key, replica_key, successor_key};
+use crate::model::random;
 use crate::state::replica;
+use crate::storage::replicas;
 
 pub(crate) async fn step(broker: &impl Environment, own: &Member) -> Result<()> {
     // The broker reports an unavailable store by itself.
@@ -39,6 +43,9 @@ pub(crate) async fn step(broker: &impl Environment, own: &Member) -> Result<()> 
             name: own.name.clone(),
             in_sync: true,
         };
+        if roster.successor.is_some() {
+            transaction.delete(successor_key());
+        }
         transaction.put(leader_key(), &own.id, Some(lease));
         transaction.put(replica_key(&own.id), &replica, None);
         return Ok(transaction.commit().await.map(drop)?);
@@ -62,6 +69,9 @@ pub(crate) async fn promote(broker: &impl Environment) -> Result<()> {
     // lets this broker lead, even if the commit below fails.
     let marker = replica::current_marker(broker.store()).await?;
     replica::mark(broker.directory(), marker.as_ref())?;
+    // The backups that this broker lacks must not look deleted to a broker that returns with them.
+    let promotion = replicas::with_parent(replicas::promotion_file(broker.directory()))?;
+    fs::write(promotion, random::name("", 12))?;
     for id in roster.replicas.keys().filter(|it| **it != own.id) {
         transaction.delete(replica_key(id));
     }

@@ -3,22 +3,25 @@
 //! The protocol is written as futures so that the simulation can interleave and suspend its steps on one thread. In a real broker,
 //! calls to other brokers block, so a future that makes them must run with `block_on` on a thread of its own.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
 
 use anyhow::Result;
 use serde::de::DeserializeOwned;
-use store::Store;
+use store::{LeaseId, Store};
 
 use super::connection::{Call, Peer};
 use super::roster::Member;
-use crate::model::record::Cluster;
+use crate::model::record::{Cluster, Phase};
 use crate::shared::Broker;
 use crate::storage::database::{Transaction, TransactionalStore, keys};
+use crate::storage::disk::BackupDisk;
+use crate::storage::manifest::RecordedBackups;
+use crate::storage::replicas::ReplicaLocks;
 use crate::storage::view::View;
 
 /// One broker process, real or simulated.
@@ -30,8 +33,17 @@ pub(crate) trait Environment {
     fn view(&self) -> &View;
     /// The broker's backup directory.
     fn directory(&self) -> &Path;
-    /// The backup files that a cluster's record lists now, relative to that cluster's directory.
-    async fn recorded_backups(&self, cluster: &str) -> Result<BTreeSet<PathBuf>>;
+    fn disk(&self) -> BackupDisk;
+    fn replicas(&self) -> &ReplicaLocks;
+    /// When this broker has handed the leadership over.
+    fn handovers(&self) -> &Mutex<Vec<Instant>>;
+    /// The backup files that a cluster's record lists now. `None` if it has no record, or is being purged.
+    async fn recorded_backups(&self, cluster: &str) -> Result<Option<RecordedBackups>>;
+    fn can_decrypt(&self, backup: &Path) -> bool;
+    /// Whether the keys of a cluster's repository authenticate a file as its `config`.
+    async fn is_repository_config(&self, cluster: &str, repository: &Path, file: &Path) -> bool;
+    /// Revokes one of this broker's leases. The broker then cancels its tasks, and gets another.
+    async fn end_lease(&self, lease: LeaseId) -> Result<()>;
     fn now(&self) -> Instant;
     fn connect(&self, member: &Member) -> Result<Self::Connection>;
     /// Makes the calls concurrently, and returns their results in the same order.
@@ -65,10 +77,42 @@ impl Environment for Broker {
         &self.config.backups.directory
     }
 
-    async fn recorded_backups(&self, cluster: &str) -> Result<BTreeSet<PathBuf>> {
+    fn disk(&self) -> BackupDisk {
+        BackupDisk::inspect(self.directory())
+    }
+
+    fn replicas(&self) -> &ReplicaLocks {
+        &self.replicas
+    }
+
+    fn handovers(&self) -> &Mutex<Vec<Instant>> {
+        &self.handovers
+    }
+
+    async fn recorded_backups(&self, cluster: &str) -> Result<Option<RecordedBackups>> {
         let record: Option<Cluster> = self.transaction().get(&keys::cluster(cluster)).await?;
-        let backups = record.into_iter().flat_map(|record| record.backups);
-        Ok(backups.map(|backup| backup.file.into()).collect())
+        let record = record.filter(|it| it.phase != Phase::Deleted || !it.backups.is_empty());
+        Ok(record.map(|record| {
+            let backups = record.backups.into_iter();
+            backups.map(|it| (it.file.into(), it.bytes)).collect()
+        }))
+    }
+
+    fn can_decrypt(&self, backup: &Path) -> bool {
+        self.key.can_decrypt(backup)
+    }
+
+    async fn is_repository_config(&self, cluster: &str, repository: &Path, file: &Path) -> bool {
+        let key = keys::cluster(cluster);
+        let Ok(Some(record)) = self.transaction().get::<Cluster>(&key).await else {
+            return false;
+        };
+        self.driver
+            .is_repository_config(&self.target(&record), &record.release, repository, file)
+    }
+
+    async fn end_lease(&self, lease: LeaseId) -> Result<()> {
+        Ok(self.store.revoke(lease).await?)
     }
 
     fn now(&self) -> Instant {

@@ -1,20 +1,20 @@
 //! Copies the leader's backups.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use deletion::{Asset, Deletion, Expiry, Reason};
-use tokio::sync::Notify;
+use deletion::{Expiry, Reason};
 
 use super::environment::Environment;
-use super::leader_client::{ClusterDirectory, LeaderClient, LeaderTerm};
+use super::leader_client::{LeaderClient, LeaderTerm};
 use super::roster::{Member, Replica, Roster, is_current_term, member_key, replica_key};
+use super::{copy, listed_copy};
 use crate::state::replica;
 use crate::storage::database::keys;
-use crate::storage::{backups, mirror};
+use crate::storage::{backups, mirror, replicas};
 
 /// How often all directories are compared. That finds what no backup announces: deletions, and the work of `fleet run`.
 const PASS_EVERY: Duration = Duration::from_mins(10);
@@ -22,7 +22,6 @@ const PASS_EVERY: Duration = Duration::from_mins(10);
 pub(crate) struct Follower {
     id: String,
     state: Mutex<CopyProgress>,
-    copied: Notify,
 }
 
 #[derive(Default)]
@@ -33,8 +32,6 @@ struct CopyProgress {
     is_commit_in_doubt: bool,
     /// The clusters that this pass has yet to copy.
     pending: BTreeSet<String>,
-    /// Those that a thread is copying.
-    busy: BTreeSet<String>,
     last_pass: Option<Instant>,
 }
 
@@ -43,7 +40,6 @@ impl Follower {
         Self {
             id,
             state: Mutex::default(),
-            copied: Notify::new(),
         }
     }
 
@@ -107,25 +103,39 @@ impl Follower {
                 return Ok(());
             }
         }
+        self.repair(broker, cluster, &BTreeSet::new()).await
+    }
+
+    /// Copies one cluster's directory now. The suspects are read, and replaced if they are damaged.
+    pub(super) async fn repair(
+        &self,
+        broker: &impl Environment,
+        cluster: &str,
+        suspects: &BTreeSet<PathBuf>,
+    ) -> Result<()> {
         let roster = Roster::read(&mut broker.transaction()).await?;
         let leader = self
             .other_leader(&roster)
             .context("no other broker leads")?;
-        self.copy(broker, &mut leader.connect(broker)?, cluster)
-            .await?;
+        copy_cluster(broker, &mut leader.connect(broker)?, cluster, suspects).await?;
         Ok(mirror::sync(broker.directory())?)
     }
 
     async fn pass(&self, broker: &impl Environment, leader: LeaderTerm<'_>) -> Result<()> {
         let directory = broker.directory();
         let marker = replica::current_marker(broker.store()).await?;
-        let own = backups::clusters(directory)?;
+        let own = replicas::clusters(directory)?;
         let mut client = leader.connect(broker)?;
         let clusters = client.clusters().await?;
         self.lock().pending.extend(clusters.iter().cloned());
+        if client.has_manifests {
+            // The leader may have lost these, and then fetches them.
+            self.lock().pending.extend(own.iter().cloned());
+        }
         let mut failure = None;
         while let Some(cluster) = self.next(failure.is_none()) {
-            if let Err(error) = self.copy(broker, &mut client, &cluster).await {
+            if let Err(error) = copy_cluster(broker, &mut client, &cluster, &BTreeSet::new()).await
+            {
                 // One cluster must not keep the others from being copied.
                 failure = Some(error.context(cluster));
                 client.confirm_term().await?;
@@ -138,13 +148,8 @@ impl Follower {
             // listing. The store decides, because the view may lag and omits records that it cannot read.
             let record = broker.transaction().entry(&keys::cluster(cluster)).await?;
             if record.is_none() {
-                let purged = directory.join(cluster);
-                Deletion::decide(
-                    Asset::Repository,
-                    purged.display(),
-                    Reason::Expired(Expiry::Retention),
-                )?
-                .remove_directory(&purged)?;
+                let lock = broker.replicas().lock(directory, cluster).await;
+                lock.purge(Reason::Expired(Expiry::Retention))?;
             }
         }
         mirror::sync(directory)?;
@@ -161,40 +166,6 @@ impl Follower {
         next
     }
 
-    async fn copy(
-        &self,
-        broker: &impl Environment,
-        client: &mut LeaderClient<'_, impl Environment>,
-        cluster: &str,
-    ) -> Result<()> {
-        ensure!(
-            backups::is_cluster(cluster),
-            "it is not the name of a cluster"
-        );
-        loop {
-            let copied = self.copied.notified();
-            if self.lock().busy.insert(cluster.to_owned()) {
-                break;
-            }
-            copied.await;
-        }
-        let directory = broker.directory();
-        let staging = directory.join(mirror::INCOMING).join(cluster);
-        let result = mirror::copy(
-            &mut ClusterDirectory { client, cluster },
-            &directory.join(cluster),
-            &staging,
-            async || {
-                let recorded = broker.recorded_backups(cluster).await;
-                recorded.map_err(io::Error::other)
-            },
-        )
-        .await;
-        self.lock().busy.remove(cluster);
-        self.copied.notify_waiters();
-        Ok(result?)
-    }
-
     fn other_leader<'a>(&self, roster: &'a Roster) -> Option<LeaderTerm<'a>> {
         Some(LeaderTerm {
             member: roster
@@ -206,5 +177,26 @@ impl Follower {
 
     fn lock(&self) -> MutexGuard<'_, CopyProgress> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn copy_cluster<E: Environment>(
+    broker: &E,
+    client: &mut LeaderClient<'_, E>,
+    cluster: &str,
+    suspects: &BTreeSet<PathBuf>,
+) -> Result<()> {
+    ensure!(
+        backups::is_cluster(cluster),
+        "it is not the name of a cluster"
+    );
+    let lock = broker.replicas().lock(broker.directory(), cluster).await;
+    ensure!(
+        !broker.view().is_leader(),
+        "this broker has become the leader"
+    );
+    match client.has_manifests {
+        true => copy::copy(broker, client, &lock, cluster, suspects).await,
+        false => listed_copy::copy(broker, client, &lock, cluster).await,
     }
 }

@@ -11,15 +11,17 @@ use anyhow::Result;
 use serde::de::DeserializeOwned;
 use store::LeaseId;
 
-use super::connection::Call;
+use super::connection::{Call, Refresh};
 use super::environment::{Environment, PeerConnection as _};
 use super::roster::{Member, is_current_term};
-use crate::storage::mirror::{Listing, Source};
+use crate::storage::manifest::Manifest;
+use crate::storage::mirror::Listing;
 
 pub(super) struct LeaderClient<'a, E: Environment> {
     broker: &'a E,
     connection: E::Connection,
     term: LeaseId,
+    pub has_manifests: bool,
 }
 
 /// A leader, and the lease with which it was elected.
@@ -29,18 +31,13 @@ pub(super) struct LeaderTerm<'a> {
     pub lease: LeaseId,
 }
 
-/// One cluster's directory on the leader.
-pub(super) struct ClusterDirectory<'a, 'b, E: Environment> {
-    pub client: &'a mut LeaderClient<'b, E>,
-    pub cluster: &'a str,
-}
-
 impl LeaderTerm<'_> {
     pub(super) fn connect<E: Environment>(self, broker: &E) -> Result<LeaderClient<'_, E>> {
         Ok(LeaderClient {
             broker,
             connection: broker.connect(self.member)?,
             term: self.lease,
+            has_manifests: self.member.has_manifests,
         })
     }
 }
@@ -49,6 +46,30 @@ impl<E: Environment> LeaderClient<'_, E> {
     /// The clusters that have a directory on the leader.
     pub(super) async fn clusters(&mut self) -> io::Result<BTreeSet<String>> {
         self.request_listing(&Call::Clusters).await
+    }
+
+    /// `None` if the cluster is purged.
+    pub(super) async fn refresh(
+        &mut self,
+        cluster: &str,
+        request: &Refresh,
+    ) -> io::Result<Option<Manifest>> {
+        self.request_listing(&Call::Refresh(cluster.to_owned(), request.clone()))
+            .await
+    }
+
+    pub(super) async fn list(&mut self, cluster: &str) -> io::Result<Listing> {
+        self.request_listing(&Call::List(cluster.to_owned())).await
+    }
+
+    /// Creates `to` as a copy of a file. Does nothing if that file is gone.
+    pub(super) async fn download(
+        &mut self,
+        cluster: &str,
+        path: &Path,
+        to: &Path,
+    ) -> io::Result<()> {
+        self.connection.download(cluster, path, to).await
     }
 
     /// Fails unless the store says that the leader's term still lasts.
@@ -66,20 +87,5 @@ impl<E: Environment> LeaderClient<'_, E> {
         let listing = self.connection.request(call).await?;
         self.confirm_term().await?;
         Ok(listing)
-    }
-}
-
-impl<E: Environment> Source for ClusterDirectory<'_, '_, E> {
-    async fn list(&mut self) -> io::Result<Listing> {
-        self.client
-            .request_listing(&Call::List(self.cluster.to_owned()))
-            .await
-    }
-
-    async fn fetch(&mut self, path: &Path, to: &Path) -> io::Result<()> {
-        self.client
-            .connection
-            .download(self.cluster, path, to)
-            .await
     }
 }

@@ -20,6 +20,9 @@ pub(crate) struct Member {
     pub ca: String,
     /// What its callers must send. Both are generated at each start, so the store is all that brokers need to trust.
     pub token: String,
+    /// False for a broker of 0.3.0, which knows neither manifests nor handovers.
+    #[serde(default)]
+    pub has_manifests: bool,
 }
 
 /// A backup directory. Its record outlasts its broker.
@@ -33,12 +36,18 @@ pub(crate) struct Replica {
 #[derive(Default)]
 pub(crate) struct Roster {
     pub leader: Option<(String, Option<LeaseId>)>,
+    /// The broker to which a leader has handed over. The entry ends with that broker's lease, or with its election.
+    pub successor: Option<String>,
     pub members: BTreeMap<String, (Member, Option<LeaseId>)>,
     pub replicas: BTreeMap<String, Replica>,
 }
 
 pub(crate) fn leader_key() -> String {
     format!("{}leader", keys::REPLICATION)
+}
+
+pub(super) fn successor_key() -> String {
+    format!("{}successor", keys::REPLICATION)
 }
 
 pub(super) fn member_key(id: &str) -> String {
@@ -72,6 +81,8 @@ impl Roster {
     pub(crate) fn add(&mut self, entry: &KeyValue) -> Result<(), DatabaseError> {
         if entry.key == leader_key() {
             self.leader = Some((decode(entry)?, entry.lease));
+        } else if entry.key == successor_key() {
+            self.successor = Some(decode(entry)?);
         } else if let Some(id) = entry.key.strip_prefix(&member_key("")) {
             self.members
                 .insert(id.to_owned(), (decode(entry)?, entry.lease));
@@ -97,7 +108,10 @@ impl Roster {
     /// `has_backups`: whether its directory has been used with this store, which decides before the first election.
     pub(super) fn may_lead(&self, id: &str, has_backups: bool) -> bool {
         let is_first = self.replicas.is_empty();
-        self.leader.is_none() && (self.is_in_sync(id) || is_first && has_backups)
+        let successor = self.successor.as_deref().filter(|it| self.is_in_sync(it));
+        self.leader.is_none()
+            && successor.is_none_or(|it| it == id)
+            && (self.is_in_sync(id) || is_first && has_backups)
     }
 
     /// Why no broker leads, if none of the running ones can.

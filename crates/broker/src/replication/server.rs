@@ -1,6 +1,5 @@
 //! Answers the other brokers.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -9,17 +8,21 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 
-use super::connection::{Call, IDLE_TIMEOUT, prepare, receive, send};
+use super::connection::{Call, IDLE_TIMEOUT, Refresh, prepare, receive, send};
 use super::environment::Environment;
 use super::follower::Follower;
+use super::repair;
 use crate::shared::Broker;
 use crate::storage::backups;
+use crate::storage::manifest::Manifest;
 use crate::storage::mirror::{self, Listing, Version};
+use crate::storage::replicas::{self, ReplicaPaths};
 
 /// Above what the most backups that a broker runs at once need.
 const MAX_CONNECTIONS: usize = 1024;
@@ -71,22 +74,19 @@ impl Server {
         ensure!(verify_slices_are_equal(token.as_bytes(), self.token.as_bytes()).is_ok());
         loop {
             let (call, output) = (receive(&mut input, MAX_REQUEST_BYTES)?, input.get_mut());
-            match dispatch(&*self.broker, call) {
-                Ok(Reply::AfterCopy { cluster, waits }) => self.follow(output, &cluster, waits),
-                Ok(Reply::Clusters(names)) => respond(output, io::Result::Ok(names)),
-                Ok(Reply::Listing(listing)) => respond(output, io::Result::Ok(listing)),
-                Ok(Reply::File(path)) => send_file(output, &path),
-                Err(error) => respond(output, Err::<(), _>(error)),
+            match requested_file(&*self.broker, &call) {
+                Some(file) => send_file(output, &file),
+                None => self.respond_when_done(output, call),
             }?;
         }
     }
 
-    fn follow(&self, output: &mut Stream, cluster: &str, waits: bool) -> io::Result<()> {
+    fn respond_when_done(&self, output: &mut Stream, call: Call) -> io::Result<()> {
         let (sender, result) = channel();
         thread::scope(|scope| {
             scope.spawn(move || {
-                let copy = self.follower.follow(&*self.broker, cluster, waits);
-                sender.send(self.broker.runtime.block_on(copy))
+                let response = dispatch(&*self.broker, &self.follower, call);
+                drop(sender.send(self.broker.runtime.block_on(response)));
             });
             loop {
                 match result.recv_timeout(IDLE_TIMEOUT / 4) {
@@ -101,37 +101,63 @@ impl Server {
     }
 }
 
-/// What a broker sends in response to a [`Call`].
-pub(crate) enum Reply {
-    /// The result of [`Follower::follow`] with these arguments.
-    AfterCopy {
-        cluster: String,
-        waits: bool,
-    },
-    Clusters(BTreeSet<String>),
-    Listing(Listing),
-    /// The version and the content of this file.
-    File(PathBuf),
+/// The file whose version and content are the response to an authenticated call, if it is a valid [`Call::Read`].
+pub(crate) fn requested_file(broker: &impl Environment, call: &Call) -> Option<PathBuf> {
+    match call {
+        Call::Read(cluster, path) if backups::is_cluster(cluster) && mirror::is_relative(path) => {
+            Some(broker.directory().join(cluster).join(path))
+        }
+        _ => None,
+    }
 }
 
-/// Decides how to respond to an authenticated call.
-pub(crate) fn dispatch(broker: &impl Environment, call: Call) -> io::Result<Reply> {
+/// The response to any other authenticated call.
+pub(crate) async fn dispatch(
+    broker: &impl Environment,
+    follower: &Follower,
+    call: Call,
+) -> Result<Box<RawValue>> {
     let directory = broker.directory();
-    match call {
-        Call::Changed { cluster, waits } => Ok(Reply::AfterCopy { cluster, waits }),
+    let response = match call {
+        Call::Changed { cluster, waits } => {
+            follower.follow(broker, &cluster, waits).await?;
+            to_raw_value(&())
+        }
+        Call::Disk => to_raw_value(&broker.disk()),
+        Call::Manifest(cluster) if backups::is_cluster(&cluster) => {
+            let paths = ReplicaPaths::new(directory, &cluster);
+            to_raw_value(&match Manifest::load(&paths.manifest) {
+                Some(manifest) => manifest,
+                None => {
+                    let recorded = broker.recorded_backups(&cluster).await?;
+                    Manifest::describe(&paths.root, &recorded.unwrap_or_default(), true)?
+                }
+            })
+        }
         // A former leader may lack the newest backups.
-        _ if !broker.view().is_leader() => Err(io::Error::other("it is not the leader")),
-        Call::Clusters => backups::clusters(directory).map(Reply::Clusters),
+        _ if !broker.view().is_leader() => bail!("it is not the leader"),
+        Call::Clusters => to_raw_value(&replicas::clusters(directory)?),
+        Call::Refresh(cluster, request) if backups::is_cluster(&cluster) => {
+            to_raw_value(&repair::refresh(broker, &cluster, &request).await?)
+        }
         Call::List(cluster) if backups::is_cluster(&cluster) => {
-            mirror::list(&directory.join(cluster)).map(Reply::Listing)
+            let manifest = repair::refresh(broker, &cluster, &Refresh::default()).await?;
+            let manifest = manifest.unwrap_or_default();
+            // The caller would copy the damage over what may be the only intact file.
+            ensure!(
+                manifest.lost().next().is_none(),
+                "the leader has lost files of that cluster: upgrade this broker, so that it can supply them"
+            );
+            let files = manifest.files.into_iter();
+            to_raw_value(&Listing::from_iter(
+                files.map(|(path, entry)| (path, entry.version)),
+            ))
         }
-        Call::Read(cluster, path)
-            if backups::is_cluster(&cluster) && mirror::is_relative(&path) =>
-        {
-            Ok(Reply::File(directory.join(cluster).join(path)))
+        Call::Refresh(..) | Call::List(_) | Call::Read(..) | Call::Manifest(_) => {
+            bail!("the path is invalid")
         }
-        Call::List(_) | Call::Read(..) => Err(io::Error::other("the path is invalid")),
-    }
+    };
+    Ok(response?)
 }
 
 fn respond<T: Serialize>(

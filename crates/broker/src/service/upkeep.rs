@@ -1,6 +1,7 @@
 //! Keeps the broker connected to its store: its view current, its lease alive, and etcd's history short.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::router::RegistryStore;
@@ -8,23 +9,35 @@ use store::etcd::History;
 use store::{LeaseId, Store, StoreError};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::shared::Broker;
+use crate::shared::{Broker, off_api_thread};
 use crate::state::auditor::Auditor;
+use crate::storage::view::Records;
 
 /// How long the tasks of a broker that has died wait for another one.
 const TTL: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn keep(broker: &Broker, auditor: &Auditor) -> Infallible {
-    tokio::join!(follow(broker, auditor), hold_lease(broker), compact(broker)).0
+/// The view starts from `records`, which have passed the audit.
+pub(crate) async fn keep(
+    broker: &Arc<Broker>,
+    auditor: &Arc<Auditor>,
+    records: Records,
+) -> Infallible {
+    let (own, auditor) = (Arc::clone(broker), Arc::clone(auditor));
+    let following = off_api_thread(async move || follow(&own, &auditor, records).await);
+    tokio::join!(following, hold_lease(broker), compact(broker)).0
 }
 
-async fn follow(broker: &Broker, auditor: &Auditor) -> Infallible {
+async fn follow(broker: &Broker, auditor: &Auditor, first: Records) -> Infallible {
+    let mut first = Some(first);
     loop {
         let watch = async {
-            let listing = auditor.list(&broker.store).await?;
-            let mut watch = broker.store.watch(listing.revision).await?;
-            broker.view.reset(listing);
+            let records = match first.take() {
+                Some(records) => records,
+                None => auditor.list(&broker.store).await?,
+            };
+            let mut watch = broker.store.watch(records.revision()).await?;
+            broker.view.reset(records);
             loop {
                 let batch = watch.next().await?;
                 auditor.observe(&batch);

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use crate::decisions::schedule::Lane;
 use crate::model::clock::{self, Millis};
 use crate::model::record::Subject;
 use crate::shared::Broker;
+use crate::storage::disk::BackupDisk;
 use crate::storage::view::Job;
 use crate::tasks;
 use crate::transactions::operator::{self, rollouts};
@@ -56,6 +57,11 @@ fn thread_of(lane: Lane) -> thread::Builder {
 
 fn survey(broker: &Broker) {
     while !broker.view.is_stopping() {
+        let disk = BackupDisk::inspect(&broker.config.backups.directory);
+        *broker
+            .backup_disk
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(disk);
         let found = (broker.driver.routers(), broker.driver.pool());
         broker
             .view

@@ -9,11 +9,13 @@ use super::world::{MINUTE, Machine, RACKS, State, World};
 use crate::decisions::gate::Permit;
 use crate::decisions::schedule::{Lane, Task};
 use crate::decisions::volumes;
-use crate::driver::{BackupReport, BackupRules, Context, NodeFacts, Report, VolumeChange};
-use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize, Start};
+use crate::driver::{
+    BackupReport, BackupRules, Context, NodeFacts, Report, SupersededBackup, VolumeChange,
+};
+use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize, SilentHosts, Start};
 use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Rollout, Subject};
+use crate::model::record::{Cluster, Phase, Rollout, Subject};
 use crate::model::situation::{Policy, Situation};
 use crate::storage::view::Job;
 use crate::tasks::{Backend, Desired};
@@ -175,8 +177,13 @@ impl Backend for Simulated<'_> {
             .collect())
     }
 
-    fn start_stopped(&self, _: &Start) -> Result<Vec<String>, Failure> {
-        unreachable!("the simulated provider creates no host from cloud-init data")
+    fn start_stopped(&self, _: &Start) -> Result<SilentHosts, Failure> {
+        let world = self.wait(1000, FailureKind::Provider)?;
+        let lost = world.machines.iter().filter(|it| it.1.is_listed_as_lost);
+        Ok(SilentHosts {
+            started: Vec::new(),
+            lost: lost.map(|it| it.0.clone()).collect(),
+        })
     }
 
     fn resize(&self, _: &Resize) -> Result<(), Failure> {
@@ -188,7 +195,8 @@ impl Backend for Simulated<'_> {
 
     fn release(&self, request: &Release, _: &Permit) -> Result<(), Failure> {
         let mut world = self.wait(1000, FailureKind::Provider)?;
-        if let Some(machine) = world.machines.remove(&request.key) {
+        if let Some(machine) = world.machines.get(&request.key).cloned() {
+            world.erase_released(&request.key);
             world.note(&format!(
                 "{} is released: {:?}",
                 request.key, request.condition
@@ -222,19 +230,32 @@ impl Backend for Simulated<'_> {
         let exists = self.world()?.site(&self.job.key).backups.contains(file);
         self.world()?
             .require(exists, "rule 1: the backup to restore was deleted");
-        self.install(desired, context)
+        if desired.cluster.phase == Phase::Running {
+            self.restore_etcd(desired, context)?;
+            return self.install(desired, context);
+        }
+        self.install(desired, context)?;
+        self.world()?.restore_databases(&self.job.key);
+        Ok(())
     }
 
-    fn destroy(&self, _: &Desired<'_>, _: &dyn Context, _: &Permit) -> Result<(), Failure> {
-        let mut world = self.wait(MINUTE, FailureKind::Step)?;
+    fn destroy(&self, desired: &Desired<'_>, _: &dyn Context, _: &Permit) -> Result<(), Failure> {
+        let (cluster, mut world) = (desired.cluster, self.wait(MINUTE, FailureKind::Step)?);
         world.check_destroy(&self.job.key);
-        for machine in world
-            .machines
-            .values_mut()
-            .filter(|it| it.cluster == self.job.key)
-        {
+        for slot in &cluster.slots {
+            let key = cluster.key_of(&slot.name);
+            let Some(machine) = world.machines.get_mut(&key) else {
+                continue;
+            };
             (machine.is_node, machine.volumes) = (false, Vec::new());
-            machine.databases.clear();
+            for claim in machine.databases.drain(..) {
+                machine.superseded.extend(machine.data.remove_entry(&claim));
+            }
+            if slot.awaits_consent {
+                world.count("host kept by a delete");
+            } else if slot.is_member() && world.is_reachable(&world.machines[&key]) {
+                world.erase(&key);
+            }
         }
         Ok(())
     }
@@ -246,6 +267,7 @@ impl Backend for Simulated<'_> {
         rules: &BackupRules,
         context: &dyn Context,
     ) -> Result<(u64, BackupReport), Failure> {
+        self.wait(1, FailureKind::Step)?.need_api(&self.job.key)?;
         let report = self.back_up_volumes(desired, rules, context)?;
         self.world()?
             .site(&self.job.key)
@@ -270,7 +292,35 @@ impl Backend for Simulated<'_> {
             .iter()
             .all(|it| world.machines.contains_key(&cluster.key_of(&it.name)));
         world.require(is_own, "a backup contacts a released host");
-        world.back_up_databases(cluster)
+        Ok(world.back_up_databases(cluster))
+    }
+
+    fn back_up_superseded(
+        &self,
+        desired: &Desired<'_>,
+        request: &SupersededBackup<'_>,
+        _: &dyn Context,
+    ) -> Result<Vec<String>, Failure> {
+        let (key, mut world) = (
+            desired.cluster.key_of(request.node),
+            self.wait(5000, FailureKind::Step)?,
+        );
+        world.need_api(&self.job.key)?;
+        if !world
+            .machines
+            .get(&key)
+            .is_some_and(|it| world.is_reachable(it))
+        {
+            return Err(Failure::new(
+                FailureKind::Unreachable,
+                "the host is unreachable",
+            ));
+        }
+        let site = &world.sites[&self.job.key];
+        match site.is_over_quota || site.backups.is_empty() {
+            true => Err(Failure::new(FailureKind::Rejected, "the quota is full")),
+            false => Ok(world.save_superseded(&key)),
+        }
     }
 
     fn change_volumes(

@@ -8,7 +8,7 @@ use crate::decisions::commands::{self, Command};
 use crate::decisions::orders::{self, Change, Order};
 use crate::decisions::rollout;
 use crate::model::clock::DAY;
-use crate::model::record::{Cluster, Phase, RolloutState, Settings, Subject, VolumeRequest};
+use crate::model::record::{Cluster, OperationKind, Phase, Settings, Subject, VolumeRequest};
 
 const MAX_CLUSTERS: usize = 5;
 
@@ -16,7 +16,7 @@ const MAX_CLUSTERS: usize = 5;
 type Event = fn(&mut World) -> Option<()>;
 
 /// Each kind of event, with its weight.
-const EVENTS: [(Event, u64); 19] = [
+const EVENTS: [(Event, u64); 23] = [
     (World::order, 1),
     (World::update, 5),
     (World::delete_or_undelete, 1),
@@ -36,6 +36,10 @@ const EVENTS: [(Event, u64); 19] = [
     (World::write_database, 8),
     (World::toggle_quota, 2),
     (World::request_volumes, 2),
+    (World::write_row, 12),
+    (World::act_on_advice, 6),
+    (World::force_delete, 1),
+    (World::lose_quorum, 1),
 ];
 
 impl World {
@@ -72,56 +76,6 @@ impl World {
         }
         if self.plans.latest().version.patch % 2 == 1 {
             self.add_release();
-        }
-    }
-
-    /// Does what the reports tell the operator and the tenants to do.
-    pub(super) fn follow_advice(&mut self) {
-        let fleet = self.fleet();
-        if fleet.paused || fleet.outage {
-            self.controls.set_paused(false);
-        }
-        for summary in fleet.clusters {
-            let cluster = self.records[&summary.name].clone();
-            let advises =
-                |text: String| summary.problems.iter().any(|it| it.message.contains(&text));
-            if cluster.is_paused || advises(format!("resume {}`", cluster.name)) {
-                self.command(&cluster.name, &Command::Resume);
-            }
-            for slot in cluster
-                .slots
-                .iter()
-                .filter(|it| advises(format!("{} --accept-data-loss", it.name)))
-            {
-                self.command(
-                    &cluster.name,
-                    &Command::Replace {
-                        node: slot.name.clone(),
-                        accept_data_loss: true,
-                    },
-                );
-            }
-            // A fleet upgrade leaves out unhealthy clusters, even if their release is the cause.
-            if cluster.release.version.patch % 2 == 1 {
-                self.request(
-                    (*self.records[&cluster.name]).clone(),
-                    &Change {
-                        upgrades: true,
-                        ..Change::default()
-                    },
-                );
-            }
-        }
-        for subject in Subject::ALL {
-            match self.rollouts[subject as usize]
-                .as_ref()
-                .map(|it| (&it.state, &it.release))
-            {
-                Some((RolloutState::Running, release)) if release == self.plans.latest() => {}
-                Some((RolloutState::Running | RolloutState::Done, _))
-                    if subject != Subject::Release => {}
-                _ => self.start_rollout(subject),
-            }
         }
     }
 
@@ -186,12 +140,14 @@ impl World {
         self.request(cluster, &change)
     }
 
-    fn request(&mut self, mut cluster: Cluster, change: &Change) -> Option<()> {
+    pub(super) fn request(&mut self, mut cluster: Cluster, change: &Change) -> Option<()> {
         orders::update(&mut cluster, change, &self.plans, self.now()).ok()?;
         let (claims, shape) = (&change.parameters.accept_data_loss, &cluster.shape);
-        self.site(&cluster.name).accepted.extend(claims.clone());
         for machine in self.machines.values_mut() {
-            machine.is_unwanted |= machine.volumes.iter().any(|it| claims.contains(it));
+            let own = machine.volumes.iter().chain(&machine.databases);
+            let named = Vec::from_iter(own.filter(|it| claims.contains(it)).cloned());
+            machine.is_unwanted |= !named.is_empty();
+            machine.given_up.extend(named);
         }
         self.note(&format!(
             "{} is updated: {}+{}, upgrade {}, may lose {claims:?}",
@@ -207,10 +163,53 @@ impl World {
             return self.command(&cluster.name, &Command::Undelete(None));
         }
         orders::delete(&mut cluster, self.now());
-        self.site(&cluster.name).deleted = Some(self.time);
-        self.victims.retain(|_, it| *it != cluster.name);
+        self.note_delete(&cluster.name);
+        let site = self.site(&cluster.name);
+        (site.is_given_up, site.awaits_undelete) = (true, false);
         self.note(&format!("{} is deleted", cluster.name));
         self.put(cluster);
+        Some(())
+    }
+
+    fn note_delete(&mut self, name: &str) {
+        self.site(name).deleted = Some(self.time);
+        self.victims.retain(|_, it| it != name);
+    }
+
+    fn force_delete(&mut self) -> Option<()> {
+        let cluster = self.any_cluster().filter(|it| it.phase == Phase::Running)?;
+        self.delete_without_backup(&cluster.name)
+    }
+
+    /// The operator's delete, which is to be followed by an undelete.
+    pub(super) fn delete_without_backup(&mut self, name: &str) -> Option<()> {
+        let is_tenants = self.records[name].operation.is_doing(OperationKind::Delete);
+        self.command(
+            name,
+            &Command::Delete {
+                accept_data_loss: false,
+            },
+        )?;
+        self.note_delete(name);
+        self.count("delete without a backup");
+        let site = self.site(name);
+        site.is_given_up &= is_tenants;
+        site.awaits_undelete = true;
+        Some(())
+    }
+
+    /// A running pod needs no API server.
+    fn write_row(&mut self) -> Option<()> {
+        let serving = self
+            .machines
+            .iter()
+            .filter(|it| self.is_up(it.1) && !it.1.is_stopped);
+        let claims = serving.flat_map(|(key, it)| {
+            let claims = it.volumes.iter().chain(&it.databases);
+            claims.map(|claim| (key.clone(), claim.clone()))
+        });
+        let (key, claim) = self.pick(claims.collect())?;
+        self.acknowledge(&key, &claim);
         Some(())
     }
 
@@ -218,13 +217,15 @@ impl World {
         let claim = format!("data/{}", self.below(1 << 32));
         let is_used = |world: &Self, it: &Machine| {
             it.role.is_worker()
+                && !it.is_stopped
                 && world.is_up(it)
                 && world.has_api(&it.cluster)
                 && world.records[&it.cluster].phase == Phase::Running
         };
-        self.any_machine(&format!("gets {claim}"), is_used)?
-            .volumes
-            .push(claim);
+        let machine = self.any_machine(&format!("gets {claim}"), is_used)?;
+        machine.volumes.push(claim.clone());
+        let key = machine.key();
+        self.acknowledge(&key, &claim);
         Some(())
     }
 
@@ -233,13 +234,15 @@ impl World {
         let is_used = |world: &Self, it: &Machine| {
             it.role == Role::Worker
                 && it.databases.len() < 3
+                && !it.is_stopped
                 && world.is_up(it)
                 && world.has_api(&it.cluster)
                 && world.records[&it.cluster].phase == Phase::Running
         };
-        self.any_machine(&format!("gets {claim}"), is_used)?
-            .databases
-            .push(claim);
+        let machine = self.any_machine(&format!("gets {claim}"), is_used)?;
+        machine.databases.push(claim.clone());
+        let key = machine.key();
+        self.acknowledge(&key, &claim);
         Some(())
     }
 
@@ -272,10 +275,10 @@ impl World {
     }
 
     fn delete_claim(&mut self) -> Option<()> {
-        self.any_machine("loses a claim", |_, it| !it.volumes.is_empty())?
-            .volumes
-            .pop()
-            .map(drop)
+        let machine = self.any_machine("loses a claim", |_, it| !it.volumes.is_empty())?;
+        let (claim, key) = (machine.volumes.pop()?, machine.key());
+        self.discard(&key, |it| *it == claim, |_| true);
+        Some(())
     }
 
     fn misconfigure(&mut self) -> Option<()> {
@@ -293,7 +296,7 @@ impl World {
             State::RuntimeBroken,
             State::Broken,
         ])?;
-        // Only a restore helps a cluster that loses its quorum, or most of its workers, for good.
+        // Only an operator helps a cluster that loses most of its workers for good. Its quorum is lost by another event.
         let is_survivable = |world: &Self, machine: &Machine| {
             let peers = || {
                 world
@@ -313,8 +316,37 @@ impl World {
             State::Broken => is_survivable(world, it),
             _ => true,
         };
-        self.any_machine(&format!("is {state:?}"), can_fail)?.state = state;
+        let machine = self.any_machine(&format!("is {state:?}"), can_fail)?;
+        machine.state = state;
+        let key = machine.key();
+        if state == State::Broken {
+            self.destroy_disk(&key);
+        }
         Some(())
+    }
+
+    /// Destroys most or all masters of a cluster that has a backup.
+    fn lose_quorum(&mut self) -> Option<()> {
+        let cluster = self.any_cluster()?;
+        (cluster.phase == Phase::Running && !cluster.backups.is_empty()).then_some(())?;
+        let masters = self
+            .machines_of(&cluster.name)
+            .filter(|it| it.role.is_master() && it.is_node);
+        let masters = Vec::from_iter(masters.map(Machine::key));
+        let survivors = self.below(masters.len().div_ceil(2).max(1) as u64) as usize;
+        for key in &masters[survivors..] {
+            self.note(&format!("{key} is lost"));
+            self.destroy_disk(key);
+        }
+        Some(())
+    }
+
+    fn destroy_disk(&mut self, key: &str) {
+        let is_listed = self.below(2) == 0;
+        let machine = self.machines.get_mut(key).expect("the caller has found it");
+        machine.state = State::Broken;
+        machine.is_listed_as_lost |= is_listed;
+        self.discard(key, |_| true, |_| true);
     }
 
     pub(super) fn recover_host(&mut self) -> Option<()> {
@@ -409,17 +441,22 @@ impl World {
 
     fn request_replacement(&mut self) -> Option<()> {
         let cluster = self.any_cluster()?;
-        let (node, accept_data_loss) = (self.pick(cluster.slots)?.name, self.below(2) == 0);
-        self.command(
-            &cluster.name,
-            &Command::Replace {
+        let (node, waiver) = (self.pick(cluster.slots.clone())?.name, self.below(3));
+        let key = cluster.key_of(&node);
+        let command = match waiver {
+            0 => Command::ReplaceLost(node),
+            _ => Command::Replace {
                 node,
-                accept_data_loss,
+                accept_data_loss: waiver == 1,
             },
-        )
+        };
+        self.command(&cluster.name, &command)?;
+        // Nobody has advised it, and the operator has named the host.
+        self.machines.get_mut(&key)?.is_written_off |= waiver < 2;
+        Some(())
     }
 
-    fn command(&mut self, name: &str, command: &Command) -> Option<()> {
+    pub(super) fn command(&mut self, name: &str, command: &Command) -> Option<()> {
         let (mut cluster, settings) = ((*self.records[name]).clone(), self.settings_for_new());
         commands::run(&mut cluster, command, &settings, &self.at()).ok()?;
         let site = self.site(name);
@@ -427,14 +464,15 @@ impl World {
             Command::Resume => site.spares = 0,
             Command::Undelete(_) => {
                 (site.deleted, site.spares, site.first_revision) =
-                    (None, 0, revision(&settings.shared))
+                    (None, 0, revision(&settings.shared));
+                (site.is_given_up, site.awaits_undelete, site.lacks_etcd) = (false, false, false);
             }
-            Command::Replace {
-                node,
-                accept_data_loss,
-            } => {
-                let machine = self.machines.get_mut(&cluster.key_of(node))?;
-                (machine.is_unwanted, machine.is_written_off) = (true, *accept_data_loss);
+            Command::Replace { node, .. } | Command::ReplaceLost(node) => {
+                // The replacement of lost masters resets the daily limit.
+                if cluster.without_api_since().is_some() {
+                    site.spares = 0;
+                }
+                self.machines.get_mut(&cluster.key_of(node))?.is_unwanted = true;
             }
             _ => {}
         }
@@ -443,7 +481,7 @@ impl World {
         Some(())
     }
 
-    fn settings_for_new(&self) -> Settings {
+    pub(super) fn settings_for_new(&self) -> Settings {
         rollout::settings_for_new(
             self.rollouts[Subject::Settings as usize].as_ref(),
             &self.policy.settings,

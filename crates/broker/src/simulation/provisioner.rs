@@ -72,7 +72,6 @@ impl World {
             } else if machine.seen_down.is_some() && cluster.down_since(node).is_none() {
                 self.machine_mut(slot).seen_down = None;
             }
-            self.machine_mut(slot).has_returned |= is_up;
             self.report_databases(self.machine(slot), &mut report);
         }
         if report.problems.is_empty() {
@@ -108,10 +107,14 @@ impl World {
         }
     }
 
-    /// Only a worker that is already a node may be unreachable.
     fn preflight(&self, desired: &Desired<'_>) -> Result<(), Failure> {
-        let machines =
-            || driver::in_file(desired.cluster, desired.shape).map(|it| self.machine(it));
+        self.check_hosts(driver::in_file(desired.cluster, desired.shape))
+    }
+
+    /// Only a worker that is already a node may be unreachable.
+    fn check_hosts<'a>(&self, slots: impl Iterator<Item = &'a Slot>) -> Result<(), Failure> {
+        let machines = Vec::from_iter(slots.map(|it| self.machine(it)));
+        let machines = || machines.iter();
         let unreachable = || machines().filter(|it| !self.is_reachable(it));
         if unreachable().any(|it| it.role.is_master() || !it.is_node) {
             return Err(
@@ -162,6 +165,11 @@ impl Simulated<'_> {
     ) -> Result<(), Failure> {
         let name = &desired.cluster.name;
         self.world()?.check_file(desired);
+        let lacks_etcd = self.world()?.sites[name].lacks_etcd;
+        self.world()?.require(
+            !lacks_etcd,
+            "rule 1: an apply replaces a cluster with an empty one",
+        );
         drop(self.wait(1, FailureKind::Locked)?);
         self.step(desired)?;
         let drift = self.world()?.drift(desired);
@@ -170,6 +178,7 @@ impl Simulated<'_> {
             if machine.cluster == *name && machine.state == State::KubeletStopped {
                 machine.state = State::On;
             }
+            machine.is_stopped &= machine.cluster != *name;
         }
         if !is_approved {
             return Err(Failure::new(FailureKind::Declined, "declined"));
@@ -193,6 +202,54 @@ impl Simulated<'_> {
             true => Ok(()),
             false => Err(Failure::new(FailureKind::Incomplete, "workers are skipped").on(skipped)),
         }
+    }
+
+    /// The part of a restore that gives a running cluster's masters their data. It needs all of them, and no worker.
+    pub(super) fn restore_etcd(
+        &self,
+        desired: &Desired<'_>,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        let name = &desired.cluster.name;
+        let masters =
+            driver::in_file(desired.cluster, desired.shape).filter(|it| it.role.is_master());
+        let masters = Vec::from_iter(masters);
+        let reach = || {
+            let world = self.wait(STEP_MILLIS, FailureKind::Step)?;
+            world.check_hosts(masters.iter().copied())
+        };
+        reach()?;
+        let before = self.world()?.records[name].clone();
+        if !context.approve(true) {
+            return Err(Failure::new(FailureKind::Declined, "declined"));
+        }
+        let mut world = self.world()?;
+        let is_lost = |it: &&Machine| {
+            it.is_node && it.role.is_master() && masters.iter().all(|slot| slot.name != it.node)
+        };
+        for lost in Vec::from_iter(world.machines_of(name).filter(is_lost).cloned()) {
+            let was_leaving = before.slot(&lost.node).is_some_and(Slot::is_departing);
+            world.require(
+                lost.state == State::Broken || lost.is_written_off || was_leaving,
+                "rule 1: the objects go back in time although a master's disk exists",
+            );
+            let lost = world
+                .machines
+                .get_mut(&before.key_of(&lost.node))
+                .expect("it was just found");
+            (lost.is_node, lost.volumes) = (false, Vec::new());
+        }
+        world.site(name).lacks_etcd = true;
+        drop(world);
+        reach()?;
+        let mut world = self.world()?;
+        for slot in &masters {
+            let machine = world.machine_mut(slot);
+            (machine.is_node, machine.release) = (true, Some(desired.release.version));
+        }
+        world.site(name).lacks_etcd = false;
+        world.count("control plane restored");
+        Ok(())
     }
 
     fn step(&self, desired: &Desired<'_>) -> Result<(), Failure> {
@@ -276,8 +333,10 @@ impl Simulated<'_> {
         world.check_removal(self, &machine, drains);
         let machine = world.machine_mut(slot);
         (machine.is_node, machine.volumes) = (false, Vec::new());
-        // Only a dead worker is kept for its newer data. One that has returned is reset after its drain.
-        machine.rolled_back.take_if(|_| drains);
+        if drains {
+            machine.rolled_back = None;
+            world.erase(key(slot));
+        }
         Ok(())
     }
 }

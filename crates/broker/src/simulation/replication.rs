@@ -4,10 +4,12 @@
 //! history of a `World`. The store (`etcd`), the `network`, the renewal of leases and the tasks that take backups (`process`) are
 //! models. Each thread of a broker is a future, which the `scheduler` can suspend before and after every call to the store or to
 //! another broker. Meanwhile `faults` strike, and `rules` compares the store with the disks. When the faults stop, a broker must
-//! lead and all copies must become equal.
+//! lead, all damage must be repaired and all copies must become equal. The `drills` follow.
 
+mod drills;
 mod etcd;
 mod faults;
+mod files;
 mod network;
 mod process;
 mod rules;
@@ -19,11 +21,12 @@ use std::ffi::OsString;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tempfile::TempDir;
 
 use self::etcd::MemoryStore;
+use self::files::BackupPart;
 use self::process::Process;
 use self::scheduler::Scheduler;
 use super::world::{MINUTE, START, World};
@@ -55,6 +58,7 @@ pub(super) fn simulate(world: World) -> World {
         group.strike();
     }
     group.stop_faults();
+    group.upgrade();
     let deadline = group.time() + CONVERGES_WITHIN;
     while !group.has_failed() {
         group.run_for(2 * MINUTE);
@@ -66,6 +70,8 @@ pub(super) fn simulate(world: World) -> World {
             Some(_) => group.promote_if_copies_are_lost(),
         }
     }
+    group.restore_from_damaged_disk();
+    group.fill_disks();
     group.scheduler.clear();
     group.world().clone()
 }
@@ -84,6 +90,12 @@ struct BrokerGroup {
     promotion_requests: RefCell<BTreeSet<String>>,
     /// The directories of clusters that the rules have found on any host.
     seen_directories: RefCell<BTreeSet<OsString>>,
+    /// The recorded files that the rules have found intact, with the IDs of their hosts.
+    intact_copies: RefCell<BTreeSet<(String, BackupPart)>>,
+    /// The clusters whose files a disk has damaged.
+    damaged_clusters: RefCell<BTreeSet<String>>,
+    /// Whether the first host still runs 0.3.0. The model of that version leads without manifests, and never follows.
+    has_old_broker: Cell<bool>,
     last_number: Cell<u64>,
     /// The `Instant` that stands for the start of the simulation.
     epoch: Instant,
@@ -110,13 +122,17 @@ impl BrokerGroup {
             needs_check: Cell::default(),
             promotion_requests: RefCell::default(),
             seen_directories: RefCell::default(),
+            intact_copies: RefCell::default(),
+            damaged_clusters: RefCell::default(),
+            has_old_broker: Cell::default(),
             last_number: Cell::default(),
             epoch: Instant::now(),
             disks: disks.expect(DISK_WORKS),
         })
     }
 
-    /// Starts two to four brokers. In half of the seeds, the first one has already taken a backup without replication.
+    /// Starts two to four brokers. In half of the seeds, the first one has already taken a backup without replication, and
+    /// in half of those it runs 0.3.0 until it restarts.
     fn install(self: &Rc<Self>) {
         self.clusters
             .replace(std::array::from_fn(|_| self.order_cluster()));
@@ -125,6 +141,7 @@ impl BrokerGroup {
             .replace((0..count).map(|index| self.new_host(index)).collect());
         if self.below(2) == 0 {
             self.migrate();
+            self.has_old_broker.set(self.below(2) == 0);
         }
         self.select_faults();
         (0..count).for_each(|index| self.start_after(index, self.below(5 * SECOND)));
@@ -175,6 +192,10 @@ impl BrokerGroup {
 
     fn time(&self) -> Millis {
         self.world().time
+    }
+
+    fn file_time(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.time())
     }
 
     fn below(&self, limit: u64) -> u64 {

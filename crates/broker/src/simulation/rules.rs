@@ -7,13 +7,17 @@ use config::roles::Role;
 
 use super::backend::Simulated;
 use super::world::{HOUR, Machine, State, TENANTS_FAULT, World, revision};
+use crate::decisions::control_plane;
 use crate::decisions::schedule::{Lane, Task};
 use crate::driver;
 use crate::fleet::{Condition, Fleet, Reporter, Summary};
 use crate::hosts::provider;
-use crate::model::clock::after;
+use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Chore, Cluster, Phase, RolloutState, Stage, Subject, UpgradeState};
+use crate::model::record::{
+    Chore, Cluster, Controls, Phase, RolloutState, SlotState, Stage, Subject, UpgradeState,
+};
+use crate::model::situation::Situation;
 use crate::storage::view::{Job, Snapshot};
 use crate::tasks::Desired;
 
@@ -54,6 +58,9 @@ impl World {
                 _ => {}
             }
         }
+        if job.task != Task::Chore(Chore::Check) {
+            self.check_ledger(&job.key);
+        }
         if !matches!(
             job.task,
             Task::Chore(Chore::Check | Chore::Backup | Chore::VolumeBackup)
@@ -63,13 +70,45 @@ impl World {
         }
     }
 
+    /// A cluster's machines of one role, without those that have left and are kept for their data.
+    fn peers<'a>(&'a self, cluster: &'a str, role: Role) -> impl Iterator<Item = &'a Machine> {
+        let record = &self.records[cluster];
+        let is_kept = |machine: &Machine| {
+            let slot = record.slot(&machine.node);
+            record.kept_hosts.iter().any(|it| it.node == machine.node)
+                || slot.is_some_and(|it| it.state == SlotState::Releasing && it.has_unsaved_data())
+        };
+        self.machines_of(cluster)
+            .filter(move |it| it.role == role && !is_kept(it))
+    }
+
+    /// How many masters a cluster is replacing at once, because it has lost its quorum.
+    fn lost_masters(&self, task: &Simulated<'_>, role: Role) -> Option<usize> {
+        let record = &self.records[&task.job.key];
+        let at = Situation {
+            controls: Controls::default(),
+            // The task may have decided before a pause, a jump of the clock, or an update that limits the loss.
+            now: Millis::MAX,
+            ..self.at()
+        };
+        let unpaused = Cluster {
+            is_paused: false,
+            shape: task.before.shape.clone(),
+            ..(**record).clone()
+        };
+        let recovery = control_plane::recovery(&unpaused, &at).filter(|_| role.is_master());
+        recovery.map(|it| it.lost.len())
+    }
+
     pub(super) fn check_acquire(&mut self, task: &Simulated<'_>, role: Role) {
         let (name, count) = (&task.job.key, task.before.shape.count(role));
-        let peers: Vec<Machine> = self
-            .machines_of(name)
-            .filter(|it| it.role == role && it.rolled_back.is_none())
-            .cloned()
-            .collect();
+        let peers = Vec::from_iter(self.peers(name, role).cloned());
+        if let Some(lost) = self.lost_masters(task, role) {
+            return self.require(
+                peers.len() < count + lost,
+                "rule 2: a restore takes too many masters",
+            );
+        }
         self.require(
             peers.len() <= count,
             "rule 2: a cluster exceeds its allowance",
@@ -124,11 +163,9 @@ impl World {
     /// A simulation lasts less than a day.
     pub(super) fn check_daily_limit(&mut self, task: &Simulated<'_>, role: Role) {
         let name = &task.job.key;
-        let peers = || {
-            self.machines_of(name)
-                .filter(|it| it.role == role && it.rolled_back.is_none())
-        };
+        let peers = || self.peers(name, role);
         if peers().count() > task.before.shape.count(role)
+            && self.lost_masters(task, role).is_none()
             && peers().all(|it| !it.is_unwanted)
             && !task.job.is_cancelled()
         {
@@ -221,17 +258,23 @@ impl World {
             is_drained || !self.is_up(machine),
             "rule 1: a working node is removed without a drain",
         );
+        self.require(
+            !is_drained || machine.superseded.is_empty() || machine.is_written_off,
+            "rule 1: a reset deletes superseded data that is not backed up",
+        );
         for claim in machine.volumes.iter().take(20) {
             self.count("accepted loss");
             self.require(
-                machine.is_written_off || self.sites[&record.name].accepted.contains(claim),
+                machine.is_written_off
+                    || machine.given_up.contains(claim)
+                    || machine.state == State::Broken,
                 "rule 1: a volume is lost",
             );
             let notices = self.reporter().summary(&record, true).notices;
             self.require(
-                notices
-                    .iter()
-                    .any(|it| it.contains(claim) && it.contains("were deleted")),
+                notices.iter().any(|it| {
+                    it.contains(claim) && (it.contains("were deleted") || it.contains("were lost"))
+                }),
                 "rule 1: a loss is not reported",
             );
         }
@@ -262,6 +305,23 @@ impl World {
         });
     }
 
+    /// Takes a machine away. A deleted cluster's data expires with its backups.
+    pub(super) fn erase_released(&mut self, key: &str) {
+        let cluster = self.machines[key].cluster.clone();
+        match self.has_expired(&cluster) && self.records[&cluster].phase == Phase::Deleted {
+            true => self.discard(key, |_| true, |_| true),
+            false => self.erase(key),
+        }
+        self.machines.remove(key);
+    }
+
+    fn has_expired(&self, cluster: &str) -> bool {
+        let retention = self.policy.config.backups.undelete_within;
+        self.sites[cluster]
+            .deleted
+            .is_some_and(|it| after(it, retention) <= self.time)
+    }
+
     pub(super) fn check_release(&mut self, machine: &Machine, condition: provider::Condition) {
         self.require(
             !machine.is_node && machine.volumes.is_empty() && machine.databases.is_empty(),
@@ -286,17 +346,14 @@ impl World {
             self.machines_of(cluster).all(|it| it.volumes.is_empty()),
         );
         self.require(
-            is_empty || (site.deleted.is_some() && !site.backups.is_empty()),
+            is_empty || (site.deleted.is_some() && (!site.is_given_up || !site.backups.is_empty())),
             "rule 1: a cluster in use is destroyed",
         );
     }
 
     pub(super) fn check_purge(&mut self, cluster: &str) {
-        let expiry = self.sites[cluster]
-            .deleted
-            .map(|it| after(it, self.policy.config.backups.undelete_within));
         self.require(
-            expiry.is_some_and(|it| it <= self.time),
+            self.has_expired(cluster),
             "rule 1: backups are purged early",
         );
         let is_empty = self.machines_of(cluster).next().is_none();
@@ -320,7 +377,7 @@ impl World {
             let is_fresh = |claim: &String| {
                 points
                     .get(claim)
-                    .is_none_or(|it| self.time <= it.1 + 2 * HOUR)
+                    .is_none_or(|it| self.time <= it.time + 2 * HOUR)
             };
             let is_protected = self.skew != 0
                 || self
@@ -355,11 +412,18 @@ impl World {
     }
 
     fn has_converged(&self, summary: &Summary) -> bool {
-        let (record, machines) = (&self.records[&summary.name], || {
-            self.machines_of(&summary.name)
-        });
+        let record = &self.records[&summary.name];
+        // A kept host stays for a deleted cluster's undelete, or for a volume that only the operator can copy.
+        let stays = |machine: &Machine| {
+            let mut kept = record.kept_hosts.iter();
+            let is_left_over = machine.state != State::Broken && self.is_saved_elsewhere(machine);
+            (is_left_over || record.phase == Phase::Deleted)
+                && kept.any(|it| it.node == machine.node && it.awaits_consent)
+        };
+        let machines = || self.machines_of(&summary.name).filter(|it| !stays(it));
         if record.phase != Phase::Running {
-            return machines().next().is_none() && summary.activity.is_none();
+            let awaits_undelete = self.sites[&summary.name].awaits_undelete;
+            return machines().next().is_none() && summary.activity.is_none() && !awaits_undelete;
         }
         // A host above the shape stays only for the sake of volumes.
         let has_shape = |role: &Role| {
@@ -374,10 +438,10 @@ impl World {
         summary.health == Some(Condition::Healthy)
             && summary.activity.is_none()
             && summary.last_backup.is_some()
-            && summary
-                .problems
-                .iter()
-                .all(|it| ["update", "delete"].contains(&&*it.source))
+            && summary.problems.iter().all(|it| {
+                ["update", "delete"].contains(&&*it.source)
+                    || it.message.contains("is kept for data")
+            })
             && Role::ALL.iter().all(has_shape)
             && machines()
                 .all(|it| self.is_up(it) && it.release == Some(self.plans.latest().version))

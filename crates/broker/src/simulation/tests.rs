@@ -1,20 +1,30 @@
+use std::ops::Range;
+
+use serde_json::json;
 use store::{KeyValue, Revision};
 
 use super::world::{Machine, Site, State};
 use super::*;
+use crate::decisions::orders::{self, Change, Order};
 use crate::fixtures::release;
+use crate::model::parameters::Parameters;
 use crate::model::record::{Cluster, OperationState, Phase};
 use crate::storage::database::decode;
 
-fn requested_seed() -> Option<u64> {
-    let seed = std::env::var("GATEHOUSE_SEED").ok()?;
-    Some(seed.parse().expect("GATEHOUSE_SEED must be a number"))
+/// `GATEHOUSE_SEED` is one seed, or a range such as `100..200`.
+fn requested_seeds() -> Option<Range<u64>> {
+    let seeds = std::env::var("GATEHOUSE_SEED").ok()?;
+    let parse = |seed: &str| seed.parse::<u64>().expect("a seed must be a number");
+    Some(match seeds.split_once("..") {
+        Some((start, end)) => parse(start)..parse(end),
+        None => parse(&seeds)..parse(&seeds) + 1,
+    })
 }
 
 #[test]
 fn brokers_that_die_pause_and_lag_lose_no_backup_and_converge() {
-    let seed = requested_seed();
-    let counts = replication::run(seed.map_or(0..50, |seed| seed..seed + 1))
+    let seeds = requested_seeds();
+    let counts = replication::run(seeds.clone().unwrap_or(0..50))
         .unwrap_or_else(|history| panic!("{history}"));
     println!("{counts:#?}");
     for event in [
@@ -28,12 +38,31 @@ fn brokers_that_die_pause_and_lag_lose_no_backup_and_converge() {
         "reply of a former leader",
         "promotion",
         "refused promotion",
+        "truncated file",
+        "changed file",
+        "missing file",
+        "lost directory",
+        "full disk",
+        "handover",
+        "upgrade",
     ] {
         assert!(
-            seed.is_some() || counts.contains_key(event),
+            seeds.is_some() || counts.contains_key(event),
             "no seed has the event {event:?}"
         );
     }
+}
+
+/// In this seed, a follower copies the damaged file from a leader of 0.3.0.
+#[test]
+fn two_damaged_copies_of_a_config_do_not_outvote_the_intact_one() {
+    replication::run(392..393).unwrap_or_else(|history| panic!("{history}"));
+}
+
+/// In this seed, the leader has lost its directory, and merges one with an empty `config` while the broker with the intact one is paused.
+#[test]
+fn a_file_that_the_merged_broker_has_lost_does_not_count_as_deleted() {
+    replication::run(1291..1292).unwrap_or_else(|history| panic!("{history}"));
 }
 
 #[test]
@@ -44,8 +73,8 @@ fn a_seed_repeats_the_history_of_several_brokers() {
 
 #[test]
 fn the_rules_hold_under_random_faults_and_the_fleet_converges() {
-    let seed = requested_seed();
-    let counts = run(seed.map_or(0..60, |it| it..it + 1)).unwrap_or_else(|it| panic!("{it}"));
+    let seeds = requested_seeds();
+    let counts = run(seeds.clone().unwrap_or(0..60)).unwrap_or_else(|it| panic!("{it}"));
     println!("{counts:#?}");
     let expected = [
         "dead master removed",
@@ -54,13 +83,16 @@ fn the_rules_hold_under_random_faults_and_the_fleet_converges() {
         "accepted loss",
         "rollback",
         "move from a broken worker",
-        "kept host released",
+        "superseded data saved",
+        "control plane restored",
+        "delete without a backup",
+        "host kept by a delete",
         "unfit host",
         "purge",
         "kill",
         "stopped rollout",
     ];
-    assert!(seed.is_some() || expected.iter().all(|it| counts.contains_key(it)));
+    assert!(seeds.is_some() || expected.iter().all(|it| counts.contains_key(it)));
 }
 
 /// The last version with format 1 wrote these records, and was killed in the operation that each instance is named after.
@@ -130,5 +162,64 @@ fn operations_that_were_recorded_in_format_1_are_finished_without_a_loss() {
             record.is_healthy() || record.phase == Phase::Deleted,
             "{id}"
         );
+    }
+}
+
+/// Random events seldom line up like this: a held worker returns with superseded data, and is then the one that a scale-down removes.
+#[test]
+fn a_scale_down_does_not_reset_a_returned_worker_before_its_superseded_data_is_saved() {
+    for is_over_quota in [false, true] {
+        let mut world = World::new();
+        let mut order = Order {
+            plan_id: "small".to_owned(),
+            ..Order::default()
+        };
+        order.parameters.workers = Some(2);
+        let mut cluster =
+            orders::create(&order, "k0".to_owned(), &world.plans, world.now()).unwrap();
+        cluster.settings = Some(world.settings_for_new());
+        world.sites.insert("k0".to_owned(), Site::default());
+        world.put(cluster);
+        let simulation = Simulation(Mutex::new(world));
+        let then = |event: &dyn Fn(&mut World)| {
+            let end = simulation.world().time + 40 * MINUTE;
+            simulation.run_until(end);
+            let mut world = simulation.world();
+            assert_eq!(world.violation, None, "{:#?}", world.trace);
+            event(&mut world);
+        };
+        let update = |world: &mut World, parameters: serde_json::Value| {
+            let change = Change {
+                parameters: Parameters::parse(parameters.as_object().unwrap()).unwrap(),
+                ..Change::default()
+            };
+            world
+                .request((*world.records["k0"]).clone(), &change)
+                .unwrap();
+        };
+        let key = "k0-worker-2";
+        then(&|world| {
+            let worker = world.machines.get_mut(key).unwrap();
+            worker.databases.push("shop/db".to_owned());
+            worker.volumes.push("shop/cache".to_owned());
+        });
+        then(&|world| {
+            world.acknowledge(key, "shop/db");
+            world.machines.get_mut(key).unwrap().state = State::Off;
+        });
+        then(&|world| update(world, json!({"accept_data_loss": ["shop/db"]})));
+        then(&|world| {
+            assert_eq!(world.counts["rescue from a held worker"], 1);
+            world.site("k0").is_over_quota = is_over_quota;
+            let worker = world.machines.get_mut(key).unwrap();
+            worker.state = State::On;
+            worker.volumes.clear();
+        });
+        then(&|world| update(world, json!({"workers": 1})));
+        then(&|world| {
+            let is_saved = world.counts.contains_key("superseded data saved");
+            let stays = world.machines.contains_key(key);
+            assert_eq!((is_saved, stays), (!is_over_quota, is_over_quota));
+        });
     }
 }

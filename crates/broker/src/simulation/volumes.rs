@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use config::roles::Role;
 
-use super::world::{HOUR, Machine, World};
+use super::world::{Machine, Point, State, World};
 use crate::driver::{BackupReport, Report, VolumeResult};
 use crate::model::clock::{Millis, after};
-use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Phase};
+use crate::model::record::{Cluster, OperationKind, Phase};
 
 impl World {
     /// Adds a node's databases to a health report.
@@ -16,6 +15,10 @@ impl World {
         let (Some(claims), node) = (&mut report.claims, &machine.node) else {
             return;
         };
+        if machine.role == Role::Worker && self.is_reachable(machine) {
+            let superseded = machine.superseded.iter().map(|it| it.0.clone());
+            report.superseded.insert(node.clone(), superseded.collect());
+        }
         if machine.databases.is_empty() {
             return;
         }
@@ -52,7 +55,7 @@ impl World {
             .iter()
             .filter(|_| !self.is_reachable(machine));
         unreadable
-            .filter_map(|it| Some((it.clone(), points.get(it)?.0)))
+            .filter_map(|it| Some((it.clone(), points.get(it)?.taken)))
             .collect()
     }
 
@@ -66,33 +69,89 @@ impl World {
         Some(record.key_of(&target.node))
     }
 
-    pub(super) fn back_up_databases(&mut self, cluster: &Cluster) -> Result<BackupReport, Failure> {
-        let (mut report, taken) = (BackupReport::default(), (self.now(), self.time));
-        let machines = Vec::from_iter(self.machines_of(&cluster.name).cloned());
+    /// Adds a restore point, which needs no master. The final one stops the pods, and without the API it takes every volume.
+    pub(super) fn back_up_databases(&mut self, cluster: &Cluster) -> BackupReport {
+        let (mut report, taken, time) = (BackupReport::default(), self.now(), self.time);
+        let is_final = cluster.operation.is_doing(OperationKind::Delete);
+        let has_api = self.has_api(&cluster.name);
+        let machines = self.machines_of(&cluster.name);
+        let machines = Vec::from_iter(machines.filter(|it| it.role.is_worker()).cloned());
         for machine in machines {
-            let is_readable = self.is_reachable(&machine) && cluster.slot(&machine.node).is_some();
+            let is_listed = cluster.slot(&machine.node).is_some();
+            let is_readable = self.is_reachable(&machine) && is_listed;
             let site = self.site(&cluster.name);
             let succeeds = is_readable && !site.is_over_quota;
-            for claim in machine.databases {
+            for claim in &machine.databases {
                 if succeeds {
-                    site.points.insert(claim.clone(), taken);
+                    let writes = machine.data.get(claim).cloned().unwrap_or_default();
+                    site.points.insert(
+                        claim.clone(),
+                        Point {
+                            taken,
+                            time,
+                            writes,
+                        },
+                    );
                 }
                 report.volumes.push(VolumeResult {
-                    taken: site.points.get(&claim).map(|it| it.0),
-                    claim,
+                    taken: site.points.get(claim).map(|it| it.taken),
+                    claim: claim.clone(),
                     is_frequent: true,
                     is_skipped: false,
                     failure: (!succeeds).then(Default::default),
                 });
             }
+            if is_final && succeeds && !has_api {
+                site.saved.extend(machine.data.values().flatten());
+            }
+            if is_listed && !succeeds {
+                report.unsaved.insert(machine.node.clone(), Vec::new());
+            }
+            if is_final && is_readable {
+                let key = cluster.key_of(&machine.node);
+                self.machines
+                    .entry(key)
+                    .and_modify(|it| it.is_stopped = true);
+            }
         }
         report.bytes = (!report.volumes.is_empty()).then_some([1, 1]);
-        match self.has_api(&cluster.name) {
-            true => Ok(report),
-            false => Err(Failure::new(
-                FailureKind::Unreachable,
-                "no API server responds",
-            )),
+        report
+    }
+
+    /// Moves a machine's superseded copies into a restore point that stays, and returns their claims.
+    pub(super) fn save_superseded(&mut self, key: &str) -> Vec<String> {
+        let machine = self.machines.get_mut(key).expect("the caller has found it");
+        let (claims, copies): (Vec<_>, Vec<_>) = machine.superseded.drain(..).unzip();
+        machine.rolled_back = None;
+        let cluster = machine.cluster.clone();
+        self.site(&cluster)
+            .saved
+            .extend(copies.into_iter().flatten());
+        if !claims.is_empty() {
+            self.count("superseded data saved");
+        }
+        claims
+    }
+
+    /// Gives the databases that no machine has in service their newest restore points, on the first worker.
+    pub(super) fn restore_databases(&mut self, cluster: &str) {
+        let mut points = self.sites[cluster].points.clone();
+        points.retain(|claim, _| {
+            self.machines_of(cluster)
+                .all(|it| !it.databases.contains(claim))
+        });
+        let mut workers = self.machines.values_mut();
+        let is_worker = |it: &&mut Machine| {
+            it.cluster == cluster
+                && it.role == Role::Worker
+                && it.is_node
+                && it.state != State::Broken
+        };
+        if let Some(worker) = workers.find(is_worker) {
+            for (claim, point) in points {
+                worker.databases.push(claim.clone());
+                worker.data.insert(claim, point.writes);
+            }
         }
     }
 
@@ -111,24 +170,35 @@ impl World {
         let mut portable = self.portable(&machine);
         portable.retain(|claim| claims.contains(claim));
         let site = self.sites[&machine.cluster].clone();
-        for claim in self
-            .rollbacks(&machine)
-            .keys()
-            .filter(|claim| claims.contains(claim))
-        {
-            self.count("rollback");
-            let lost = machine
-                .seen_down
-                .unwrap_or(self.time)
-                .saturating_sub(site.points[claim].1);
-            let is_accepted = machine.is_written_off || site.accepted.contains(claim);
-            let limit = site.loss_limit.unwrap_or(HOUR);
-            self.require(
-                is_accepted || (limit > 0 && lost <= limit),
-                "rule 1: a volume goes too far back in time",
-            );
-            let machine = self.machines.get_mut(key).expect("it was just read");
-            (machine.rolled_back, machine.has_returned) = (Some(self.time), false);
+        let rollbacks = self.rollbacks(&machine);
+        for claim in &portable {
+            let source = self.machines.get_mut(key).expect("it was just read");
+            let mut writes = source.data.remove(claim).unwrap_or_default();
+            if rollbacks.contains_key(claim) {
+                let point = &site.points[claim];
+                let lost = machine
+                    .seen_down
+                    .unwrap_or(self.time)
+                    .saturating_sub(point.time);
+                let is_accepted = machine.is_written_off
+                    || machine.given_up.contains(claim)
+                    || site
+                        .loss_limit
+                        .is_some_and(|limit| limit > 0 && lost <= limit);
+                let newer = std::mem::replace(&mut writes, point.writes.clone());
+                if !machine.is_listed_as_lost {
+                    source.superseded.push((claim.clone(), newer));
+                    source.rolled_back = Some(self.time);
+                }
+                source.given_up.extend(is_accepted.then(|| claim.clone()));
+                self.count("rollback");
+                self.require(
+                    is_accepted || machine.state == State::Broken,
+                    "rule 1: a volume goes back in time although its disk exists",
+                );
+            }
+            let target = self.machines.get_mut(&target).expect("it was just found");
+            target.data.insert(claim.clone(), writes);
         }
         if self.is_reachable(&machine) && !self.is_up(&machine) && !portable.is_empty() {
             self.count("move from a broken worker");
@@ -150,9 +220,12 @@ impl World {
         machine.volumes.append(&mut machine.databases);
     }
 
-    /// A disk with data that was rolled back stays for its time, unless two newer ones do, or its worker has returned.
+    /// A disk with data that was rolled back stays for its time, unless two newer ones do.
     pub(super) fn check_release_of_data(&mut self, machine: &Machine) {
-        let Some(since) = machine.rolled_back.filter(|_| !machine.has_returned) else {
+        let Some(since) = machine
+            .rolled_back
+            .filter(|_| machine.state != State::Broken)
+        else {
             return;
         };
         let newer = self
@@ -160,7 +233,9 @@ impl World {
             .filter(|it| it.rolled_back >= Some(since))
             .count();
         let record = &self.records[&machine.cluster];
-        let is_given_up = record.phase != Phase::Running
+        let has_no_undelete = self.policy.config.backups.undelete_within.is_zero()
+            || record.purge_at.is_some_and(|it| it <= self.time);
+        let is_given_up = (record.phase != Phase::Running && has_no_undelete)
             || record
                 .kept_hosts
                 .iter()

@@ -8,6 +8,7 @@ use config::broker::{BrokerConfig, PlansFile, Template};
 use config::cluster::Version;
 use config::roles::Role;
 
+use super::ledger::Writes;
 use crate::decisions::rollout::{self, Step};
 use crate::model::clock::Millis;
 use crate::model::record::{Cluster, Controls, Rollout, RolloutState, Settings, Subject};
@@ -86,8 +87,16 @@ pub(super) struct Machine {
     pub(super) databases: Vec<String>,
     /// When its databases were restored elsewhere, which left their newest data only here.
     pub(super) rolled_back: Option<Millis>,
-    /// Whether a health check has found it working since then. Such a worker is no longer kept for that data.
-    pub(super) has_returned: bool,
+    /// The copies that are or were last in service, by claim.
+    pub(super) data: BTreeMap<String, Writes>,
+    /// The copies that a restore has superseded.
+    pub(super) superseded: Vec<(String, Writes)>,
+    /// The claims whose loss on this machine the tenant has accepted.
+    pub(super) given_up: BTreeSet<String>,
+    /// Whether a final restore point has stopped its pods.
+    pub(super) is_stopped: bool,
+    /// Whether the provider knows that it is broken.
+    pub(super) is_listed_as_lost: bool,
     /// Whether anybody has asked for its replacement.
     pub(super) is_unwanted: bool,
     /// Whether the operator has accepted the loss of its volumes.
@@ -106,7 +115,7 @@ pub(super) enum State {
     /// It fails a preflight check.
     Unfit,
     Off,
-    /// Off for good.
+    /// Off for good, and its disk is destroyed.
     Broken,
 }
 
@@ -119,12 +128,21 @@ pub(super) struct Site {
     pub(super) first_revision: u64,
     pub(super) has_budget: bool,
     pub(super) has_mistake: bool,
-    pub(super) accepted: BTreeSet<String>,
     /// When its delete was requested.
     pub(super) deleted: Option<Millis>,
+    /// Whether its tenant has requested that, and has thereby given up what no backup has.
+    pub(super) is_given_up: bool,
+    /// Whether the operator has deleted it in order to undelete it.
+    pub(super) awaits_undelete: bool,
+    /// Whether a restore has removed its lost masters, and has not yet given their substitutes its data.
+    pub(super) lacks_etcd: bool,
+    /// The acknowledged writes that must survive, with their claims.
+    pub(super) ledger: BTreeMap<u64, String>,
+    /// The writes in restore points that do not expire.
+    pub(super) saved: Writes,
     pub(super) backups: BTreeSet<String>,
-    /// Each database's newest backup, by the broker's clock and by the true one.
-    pub(super) points: BTreeMap<String, (Millis, Millis)>,
+    /// Each database's newest backup.
+    pub(super) points: BTreeMap<String, Point>,
     /// Whether its databases' backups fail.
     pub(super) is_over_quota: bool,
     /// The tenant's `max_data_loss`.
@@ -135,6 +153,16 @@ pub(super) struct Site {
     pub(super) spares: usize,
     /// Applies that the running task has tried.
     pub(super) applies: usize,
+}
+
+/// A backup of one database.
+#[derive(Clone)]
+pub(super) struct Point {
+    /// Its time by the broker's clock.
+    pub(super) taken: Millis,
+    /// Its true time.
+    pub(super) time: Millis,
+    pub(super) writes: Writes,
 }
 
 /// Shared settings are one number. An odd one cuts a cluster off, as does a release with an odd patch version.
@@ -158,11 +186,20 @@ impl Machine {
             volumes: Vec::new(),
             databases: Vec::new(),
             rolled_back: None,
-            has_returned: false,
+            data: BTreeMap::new(),
+            superseded: Vec::new(),
+            given_up: BTreeSet::new(),
+            is_stopped: false,
+            is_listed_as_lost: false,
             is_unwanted: false,
             is_written_off: false,
             seen_down: None,
         }
+    }
+
+    /// The provider's key for it.
+    pub(super) fn key(&self) -> String {
+        format!("{}-{}", self.cluster, self.node)
     }
 }
 
@@ -293,6 +330,7 @@ impl World {
             .map(|it| if self.is_up(it) { 1 } else { -1 })
             .sum::<i32>()
             > 0
+            && !self.sites[cluster].lacks_etcd
     }
 
     /// Stores a record, and cancels the jobs that the view would cancel.

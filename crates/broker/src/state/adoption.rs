@@ -3,6 +3,8 @@
 //! No host is believed about its owner or its cluster. An order counts only if a broker of this platform has sealed it, and only
 //! if it comes from a host that it lists as a master. The broker seals an order before it releases any host that the order omits,
 //! so of two orders that list the same host, the newer one is right.
+//!
+//! A retired key may be in other hands, so an order that only such a key proves changes no record until the operator confirms its ID.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,12 +15,13 @@ use serde::{Deserialize, Serialize};
 use crate::driver::in_file;
 use crate::model::clock::Millis;
 use crate::model::record::{Cluster, Drift, Phase, Settings, Shape, Slot, Stage, Volumes};
-use crate::storage::sealed_order::OpenedOrder;
+use crate::storage::key::Key;
+use crate::storage::sealed_order::{self, OpenedOrder};
 
 /// What one host has stored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PresentedOrder {
-    /// The address of that host in the pool.
+    /// The address of that host.
     pub address: IpAddr,
     /// The text of its file.
     pub sealed: String,
@@ -33,6 +36,27 @@ pub struct AdoptionReport {
     pub refused: Vec<String>,
     /// The pool's hosts that the broker may not be able to log in to yet.
     pub hosts: Vec<String>,
+    /// The orders that need the operator's confirmation.
+    #[serde(default)]
+    pub unproven: Vec<UnprovenOrder>,
+}
+
+/// An order that only a retired key proves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnprovenOrder {
+    /// What the operator names to confirm it.
+    pub id: String,
+    /// Its cluster, owner and hosts.
+    pub summary: String,
+}
+
+/// The highest serial of the platform's secrets under which one of these orders was sealed.
+#[must_use]
+pub fn secrets_serial(key: &Key, presented: &[PresentedOrder]) -> u64 {
+    let opened = presented
+        .iter()
+        .filter_map(|order| sealed_order::open(key, &order.sealed));
+    opened.map(|order| order.secrets_serial).max().unwrap_or(0)
 }
 
 /// The record that a cluster has once its hosts match `shape` and `release`, without its history and its backups.
@@ -79,15 +103,23 @@ pub(crate) fn order_of(cluster: &Cluster, shape: &Shape, release: &Release) -> C
     }
 }
 
-/// The newest order of each cluster that was sealed at `since` or later, oldest first. `opened` has the address that each came from.
+/// An order as it was opened, with the address that it came from and its ID.
+pub(super) type Candidate = (IpAddr, String, Option<OpenedOrder>);
+
+/// The newest order of each cluster that was sealed at `since` or later, oldest first. `trusted` has the IDs that the operator has
+/// confirmed.
 pub(super) fn select(
-    opened: Vec<(IpAddr, Option<OpenedOrder>)>,
+    candidates: Vec<Candidate>,
     since: Millis,
-    refused: &mut Vec<String>,
+    records: &[Cluster],
+    trusted: &[String],
+    report: &mut AdoptionReport,
 ) -> Vec<Cluster> {
+    let refused = &mut report.refused;
     let mut newest = BTreeMap::<String, OpenedOrder>::new();
-    for (address, order) in opened {
-        let Some(order) = order else {
+    let mut unproven = BTreeMap::new();
+    for (address, id, order) in candidates {
+        let Some(mut order) = order else {
             refused.push(format!(
                 "{address}: its order is damaged, or was sealed by another platform or a newer version"
             ));
@@ -109,14 +141,56 @@ pub(super) fn select(
             ));
             continue;
         }
+        if order.sealed_at < since {
+            continue;
+        }
+        if !order.is_proven && !trusted.contains(&id) {
+            let Some(record) = records.iter().find(|it| is_unchanged(it, &order.cluster)) else {
+                unproven.insert(id, order);
+                continue;
+            };
+            // Nothing of the order is believed, not even its time.
+            order.cluster = order_of(record, &record.shape, &record.release);
+            order.sealed_at = since;
+        }
         let known = newest.get(&order.cluster.name);
-        if order.sealed_at >= since && known.is_none_or(|other| other.sealed_at < order.sealed_at) {
+        if known.is_none_or(|other| other.sealed_at < order.sealed_at) {
             newest.insert(order.cluster.name.clone(), order);
+        }
+    }
+    for (id, order) in unproven {
+        let known = newest.get(&order.cluster.name);
+        if known.is_none_or(|other| other.sealed_at < order.sealed_at) {
+            let summary = summary(&order.cluster);
+            report.unproven.push(UnprovenOrder { id, summary });
         }
     }
     let mut orders = Vec::from_iter(newest.into_values());
     orders.sort_by_key(|order| order.sealed_at);
     orders.into_iter().map(|order| order.cluster).collect()
+}
+
+/// Whether an order has the owner, the shape and the hosts that a running cluster's record has already.
+fn is_unchanged(record: &Cluster, order: &Cluster) -> bool {
+    record.name == order.name
+        && record.phase == Phase::Running
+        && (&record.account, &record.instance_id) == (&order.account, &order.instance_id)
+        && (&record.shape, &record.release) == (&order.shape, &order.release)
+        && in_file(record, &record.shape)
+            .map(|slot| &slot.host)
+            .eq(order.slots.iter().map(|slot| &slot.host))
+}
+
+fn summary(order: &Cluster) -> String {
+    let hosts = order.slots.iter().filter_map(|slot| slot.host.as_ref());
+    format!(
+        "{}, which is {:?} of the account {} and the tenant {}, on {}",
+        order.name,
+        order.instance_id,
+        order.account,
+        order.tenant,
+        Vec::from_iter(hosts.map(|host| host.address.to_string())).join(", ")
+    )
 }
 
 /// The record for an order. It keeps the backups of an older record of the same cluster.
@@ -150,7 +224,58 @@ mod tests {
         let mut cluster = order_of(&running, &running.shape, &running.release);
         cluster.name = name.to_owned();
         cluster.slots_created = sealed_at as u32;
-        OpenedOrder { sealed_at, cluster }
+        OpenedOrder {
+            sealed_at,
+            cluster,
+            secrets_serial: 0,
+            is_proven: true,
+        }
+    }
+
+    /// From its master, with its time as its ID.
+    fn candidate(order: OpenedOrder) -> Candidate {
+        (
+            address(&order, true),
+            order.sealed_at.to_string(),
+            Some(order),
+        )
+    }
+
+    #[test]
+    fn an_unproven_order_hides_no_proven_one_and_changes_no_record_unasked() {
+        let record = fixtures::running();
+        let unproven = |time| OpenedOrder {
+            is_proven: false,
+            ..order("k1", time)
+        };
+        let mut forged = unproven(30);
+        forged.cluster.account = "mallory".to_owned();
+        let run = |orders: &[&OpenedOrder], trusted: &[String]| {
+            let mut report = AdoptionReport::default();
+            let candidates = orders.iter().map(|it| candidate((*it).clone())).collect();
+            let records = std::slice::from_ref(&record);
+            let selected = select(candidates, 10, records, trusted, &mut report);
+            (
+                Vec::from_iter(selected.iter().map(|it| it.slots_created)),
+                Vec::from_iter(report.unproven.into_iter().map(|it| it.id)).join(" "),
+            )
+        };
+        let genuine = order("k1", 20);
+        assert_eq!(run(&[&forged], &[]), (vec![], "30".to_owned()));
+        assert_eq!(run(&[&forged, &genuine], &[]), (vec![20], "30".to_owned()));
+        assert_eq!(
+            run(&[&forged, &genuine], &["30".to_owned()]),
+            (vec![30], String::new())
+        );
+        // One that repeats the record needs no confirmation, and the record takes its place.
+        assert_eq!(
+            run(&[&unproven(40)], &[]),
+            (vec![record.slots_created], String::new())
+        );
+        assert_eq!(
+            run(&[&unproven(40), &genuine], &[]),
+            (vec![20], String::new())
+        );
     }
 
     fn address(order: &OpenedOrder, is_master: bool) -> IpAddr {
@@ -170,10 +295,11 @@ mod tests {
             (address(&order, false), false),
             (untrusted_host, false),
         ] {
-            let mut refused = Vec::new();
-            let selected = select(vec![(from, Some(order.clone()))], 0, &mut refused);
+            let mut report = AdoptionReport::default();
+            let candidates = vec![(from, String::new(), Some(order.clone()))];
+            let selected = select(candidates, 0, &[], &[], &mut report);
             assert_eq!(
-                (selected.len(), refused.len()),
+                (selected.len(), report.refused.len()),
                 if is_used { (1, 0) } else { (0, 1) },
                 "{from}"
             );
@@ -184,8 +310,8 @@ mod tests {
     fn the_newest_order_of_a_cluster_wins_and_none_from_before_the_backup() {
         let orders =
             [("k1", 30), ("k1", 20), ("k2", 25), ("k3", 9)].map(|(name, time)| order(name, time));
-        let opened = orders.map(|order| (address(&order, true), Some(order)));
-        let selected = select(opened.into(), 10, &mut Vec::new());
+        let report = &mut AdoptionReport::default();
+        let selected = select(orders.map(candidate).into(), 10, &[], &[], report);
         let selected = Vec::from_iter(
             selected
                 .iter()

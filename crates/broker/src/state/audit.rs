@@ -4,6 +4,7 @@
 //! A store that is behind a marker was therefore restored from a copy, whatever the clock says.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use config::broker::Account;
 use serde::{Deserialize, Serialize};
@@ -37,13 +38,15 @@ pub(super) struct Facts {
     pub(super) markers: Vec<Marker>,
     /// The clusters that have a directory among the backups.
     pub(super) directories: BTreeSet<String>,
+    /// Whether the backup directory has the ID under which a broker replicates it.
+    pub(super) is_replica: bool,
     pub(super) stamp: Option<Stamp>,
     pub(super) is_restoring: bool,
     /// Whether the store has a higher serial of secrets than the broker.
     pub(super) has_newer_secrets: bool,
     /// The names of all recorded clusters, and the records that this version can read.
     pub(super) names: BTreeSet<String>,
-    pub(super) clusters: Vec<Cluster>,
+    pub(super) clusters: Vec<Arc<Cluster>>,
 }
 
 /// Why the broker must not use its store.
@@ -173,11 +176,11 @@ mod tests {
     #[test]
     fn an_account_may_be_removed_once_its_clusters_are_deleted() {
         let mut facts = Facts {
-            clusters: vec![fixtures::running()],
+            clusters: vec![fixtures::running().into()],
             ..Facts::default()
         };
         assert!(matches!(audit(&facts, &[]), Err(Mismatch::Account(_))));
-        facts.clusters[0].phase = Phase::Deleted;
+        Arc::make_mut(&mut facts.clusters[0]).phase = Phase::Deleted;
         assert_eq!(audit(&facts, &[]), Ok(()));
     }
 }

@@ -15,10 +15,11 @@ use tokio::time::{sleep, timeout};
 
 use super::audit::{Facts, Marker, Mismatch, RESTORING, STAMP, Stamp, audit};
 use super::directory;
-use crate::model::record::{Cluster, Phase};
+use crate::model::record::Phase;
 use crate::shared::Broker;
 use crate::storage::backups;
 use crate::storage::database::{DatabaseError, Transaction, decode, keys};
+use crate::storage::view::Records;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a response waits for the marker: the backup directory may be a network file system.
@@ -41,8 +42,11 @@ pub(crate) struct Auditor {
 }
 
 impl Auditor {
-    /// Writes nothing unless the audit passes.
-    pub(crate) async fn start(config: &Arc<BrokerConfig>, store: &Store) -> Result<Self> {
+    /// Writes nothing unless the audit passes. Also returns the records that it has read.
+    pub(crate) async fn start(
+        config: &Arc<BrokerConfig>,
+        store: &Store,
+    ) -> Result<(Self, Records)> {
         let auditor = Self {
             config: Arc::clone(config),
             seen: Mutex::default(),
@@ -51,10 +55,10 @@ impl Auditor {
             writing: tokio::sync::Mutex::default(),
             mismatch: OnceLock::new(),
         };
-        auditor.list(store).await?;
+        let records = auditor.list(store).await?;
         auditor.in_directory(backups::create_directory).await?;
         auditor.record_change(store).await;
-        Ok(auditor)
+        Ok((auditor, records))
     }
 
     pub(crate) fn set_leader(&self, is_leader: bool) {
@@ -66,22 +70,26 @@ impl Auditor {
     }
 
     fn audit(&self, facts: &Facts) -> Result<(), Mismatch> {
+        // A replica is elected under its ID, and may have caught up before the store had a marker to copy.
+        let is_replica = self.config.replication.is_some() && facts.is_replica;
         match audit(facts, &self.config.accounts) {
-            Err(Mismatch::NoBackups) if !self.is_leader() => Ok(()),
+            Err(Mismatch::NoBackups) if is_replica || !self.is_leader() => Ok(()),
             result => result,
         }
     }
 
-    /// All records, if they pass the audit.
-    pub(crate) async fn list(&self, store: &Store) -> Result<Listing> {
+    /// All records, if they pass the audit. It decodes the whole fleet, so it is not for the thread of a running API.
+    pub(crate) async fn list(&self, store: &Store) -> Result<Records> {
         let mut is_retry = false;
         loop {
             let mut facts = self.in_directory(directory::read).await?;
             let listing = store.list().await.context("cannot read the store")?;
             self.add_records(&mut facts, &listing)?;
+            let records = Records::from(listing);
+            facts.clusters.extend(records.clusters().cloned());
             // Another broker may have written the first marker between the two reads.
             if is_retry || self.audit(&facts).is_ok() {
-                return self.judge(&facts).map(|()| listing);
+                return self.judge(&facts).map(|()| records);
             }
             is_retry = true;
         }
@@ -277,7 +285,6 @@ impl Auditor {
                 facts.has_newer_secrets = self.is_newer_serial(entry);
             } else if let Some(name) = entry.key.strip_prefix(keys::CLUSTERS) {
                 facts.names.insert(name.to_owned());
-                facts.clusters.extend(decode::<Cluster>(entry));
             }
         }
         Ok(())

@@ -13,6 +13,7 @@ use super::audit::{Facts, Marker};
 use crate::model::clock;
 use crate::model::record::Backup;
 use crate::storage::backups::{self, names};
+use crate::storage::replicas::ID_FILE;
 
 pub(super) const MARKERS: &str = "store-marker";
 
@@ -22,18 +23,23 @@ pub(super) fn read(directory: &Path) -> io::Result<Facts> {
     Ok(Facts {
         markers: markers.iter().filter_map(|it| parse(it)).collect(),
         directories: backups::clusters(directory)?,
+        is_replica: is_replica(directory)?,
         ..Facts::default()
     })
 }
 
-/// Writes a marker, then deletes the others that `replaces` selects. Only a store's first marker creates the directory.
+fn is_replica(directory: &Path) -> io::Result<bool> {
+    directory.join(ID_FILE).try_exists()
+}
+
+/// Writes a marker, then deletes the others that `replaces` selects. Only a store's or a replica's first marker creates the directory.
 pub(super) fn mark(
     directory: &Path,
     marker: &Marker,
     replaces: impl Fn(&Marker) -> bool,
 ) -> io::Result<()> {
     let markers = directory.join(MARKERS);
-    if marker.counter == 0 {
+    if marker.counter == 0 || (is_replica(directory)? && !markers.try_exists()?) {
         backups::create_directory(&markers)?;
         File::open(directory)?.sync_all()?;
     }

@@ -102,7 +102,8 @@ fn hosts(cluster: &mut Cluster, hosts: &BTreeMap<String, Host>, notes: &mut Vec<
         match known.iter().find(|it| it.name == *node) {
             // This state is final, so it cannot be out of date.
             Some(it) if it.state == SlotState::Releasing => {
-                (slot.state, slot.rolled_back) = (it.state, it.rolled_back.clone())
+                (slot.state, slot.rolled_back) = (it.state, it.rolled_back.clone());
+                slot.awaits_consent = it.awaits_consent;
             }
             Some(it) => slot.initial_size = it.initial_size,
             None => notes.push(format!("adopt {node} ({})", host.address)),

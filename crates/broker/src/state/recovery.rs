@@ -5,9 +5,8 @@ use std::fs::File;
 use std::panic::resume_unwind;
 use std::thread;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use config::broker::{BrokerConfig, PlansFile};
-use config::plans::Size;
 use config::router::RegistryStore;
 use store::{Embedded, Range, Store};
 
@@ -16,7 +15,7 @@ use super::audit::{Marker, Mismatch, RESTORING, STAMP, Stamp};
 use super::reconcile::{Found, reconcile, role_of};
 use super::{Dump, directory, storage};
 use crate::hosts::pool::{Pool, PoolError};
-use crate::hosts::provider::{Acquire, Provider};
+use crate::hosts::provider::Provider;
 use crate::model::clock::{self, Millis};
 use crate::model::record::{Binding, Cluster, Controls, Phase, Subject};
 use crate::storage::database::{DatabaseError, Transaction, decode, delete_all, keys};
@@ -39,6 +38,23 @@ pub struct Corrections {
     pub notes: Vec<String>,
     /// Each record, before and after.
     clusters: Vec<(Cluster, Cluster)>,
+}
+
+/// The orders for [`Recovery::adopt`], and what it needs to judge them.
+pub struct AdoptionRequest<'a> {
+    /// What the masters have stored.
+    pub presented: &'a [PresentedOrder],
+    /// The time of the backup from which the store has just been restored. A later order then replaces what the store and the pool
+    /// have, and [`Recovery::accept`] must follow. Without it, the store is current, and an order that contradicts it is refused.
+    pub backup_time: Option<Millis>,
+    /// The IDs of the orders that count although only a retired key proves them.
+    pub trusted: &'a [String],
+    /// The broker's key.
+    pub key: &'a Key,
+    /// The broker's plans.
+    pub plans: &'a PlansFile,
+    /// The built-in pool, whose leases are lost with the broker's records. Any other provider knows its own hosts.
+    pub pool: Option<&'a Pool>,
 }
 
 impl<'a> Recovery<'a> {
@@ -168,45 +184,50 @@ impl<'a> Recovery<'a> {
         transaction.commit().await?.context(CONFLICT).map(drop)
     }
 
-    /// Records the clusters of these orders, and leases their hosts to them.
-    ///
-    /// `backup_time` is that of a store which has just been restored. A later order then replaces what the store and the pool
-    /// have, and [`Self::accept`] must follow. Without it, the store is current, and an order that contradicts it is refused.
+    /// Records the clusters of these orders, and leases the pool's hosts to them.
     ///
     /// # Errors
     /// If the store cannot be read or written.
-    pub async fn adopt(
-        &self,
-        presented: &[PresentedOrder],
-        backup_time: Option<Millis>,
-        key: &Key,
-        plans: &PlansFile,
-        pool: &Pool,
-    ) -> Result<AdoptionReport> {
+    pub async fn adopt(&self, request: &AdoptionRequest<'_>) -> Result<AdoptionReport> {
         let mut report = AdoptionReport::default();
-        let opened = presented
-            .iter()
-            .map(|order| (order.address, sealed_order::open(key, &order.sealed)));
-        let since = backup_time.unwrap_or(0);
-        for order in adoption::select(opened.collect(), since, &mut report.refused) {
+        let candidates = request.presented.iter().map(|order| {
+            let opened = sealed_order::open(request.key, &order.sealed);
+            (order.address, sealed_order::id(&order.sealed), opened)
+        });
+        let (since, records) = (request.backup_time.unwrap_or(0), self.clusters().await?);
+        let selected = adoption::select(
+            candidates.collect(),
+            since,
+            &records,
+            request.trusted,
+            &mut report,
+        );
+        for order in selected {
             let name = order.name.clone();
-            let adopted = self.adopt_one(order, backup_time.is_some(), plans, pool, &mut report);
-            if let Err(reason) = adopted.await? {
+            if let Err(reason) = self.adopt_one(order, request, &mut report).await? {
                 report.refused.push(format!("{name}: {reason}"));
             }
         }
         Ok(report)
     }
 
+    /// The names of the recorded clusters.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub async fn cluster_names(&self) -> Result<Vec<String>> {
+        let clusters = self.clusters().await?.into_iter();
+        Ok(clusters.map(|cluster| cluster.name).collect())
+    }
+
     /// The inner error is the reason for a refusal.
     async fn adopt_one(
         &self,
         order: Cluster,
-        is_store_older: bool,
-        plans: &PlansFile,
-        pool: &Pool,
+        request: &AdoptionRequest<'_>,
         report: &mut AdoptionReport,
     ) -> Result<Result<(), String>> {
+        let is_store_older = request.backup_time.is_some();
         let mut transaction = Transaction::begin(&self.store);
         let older: Option<Cluster> = transaction.get(&keys::cluster(&order.name)).await?;
         let namesake = transaction
@@ -268,24 +289,15 @@ impl<'a> Recovery<'a> {
                 )));
             }
         }
-        let hosts = order
-            .slots
-            .iter()
-            .filter_map(|slot| Some((order.key_of(&slot.name), slot.host.clone()?)));
-        let hosts = Vec::from_iter(hosts);
-        // A pool in etcd blocks on a runtime of its own, which must not happen on a thread of this one.
-        let leased = thread::scope(|scope| {
-            let adopt = || pool.adopt(&order.name, &order.tenant, &hosts, is_store_older);
-            scope
-                .spawn(adopt)
-                .join()
-                .unwrap_or_else(|panic| resume_unwind(panic))
-        });
-        let leased = match leased {
-            Err(PoolError::Rejected(reason)) => return Ok(Err(reason)),
-            leased => leased?,
+        let mut cluster = adoption::record_for(order, older.as_ref(), &request.plans.cluster);
+        let leased = match request.pool {
+            Some(pool) => lease(pool, &cluster, is_store_older)?,
+            None => self.match_provider(&mut cluster).map(|()| Vec::new()),
         };
-        let cluster = adoption::record_for(order, older.as_ref(), &plans.cluster);
+        let leased = match leased {
+            Ok(leased) => leased,
+            Err(reason) => return Ok(Err(reason)),
+        };
         transaction.put_cluster(older.as_ref(), &cluster);
         transaction.commit().await?.context(CONFLICT)?;
         let verb = if older.is_some() {
@@ -308,21 +320,42 @@ impl<'a> Recovery<'a> {
         Ok(Ok(()))
     }
 
+    /// Gives an adopted cluster the hosts that the provider has for it: the broker would release those that its record lacks.
+    fn match_provider(&self, cluster: &mut Cluster) -> Result<(), String> {
+        let found = self.find(cluster).map_err(|error| format!("{error:#}"))?;
+        let mut masters = cluster.slots.iter().filter(|slot| slot.role.is_master());
+        if !masters
+            .any(|slot| slot.host.is_some() && found.hosts.get(&slot.name) == slot.host.as_ref())
+        {
+            return Err("the provider has none of the masters that its order lists".to_owned());
+        }
+        let purge_at = clock::after(clock::now(), self.config.backups.undelete_within);
+        reconcile(cluster, &found, purge_at);
+        Ok(())
+    }
+
     /// Gives an account's clusters to another account, and returns their number.
     ///
     /// # Errors
     /// If `new` is not configured, `old` has no cluster, or both use the same instance ID.
     pub async fn rename_account(&self, old: &str, new: &str) -> Result<usize> {
-        ensure!(
-            self.config.accounts.iter().any(|it| it.name == new),
-            "the account {new} is not in `accounts`: add it first"
-        );
+        let account = self.config.accounts.iter().find(|it| it.name == new);
+        let account = account
+            .with_context(|| format!("the account {new} is not in `accounts`: add it first"))?;
         let clusters = self.clusters().await?.into_iter();
         let moved: Vec<Cluster> = clusters.filter(|it| it.account == old).collect();
         ensure!(
             !moved.is_empty(),
             "the account {old} has no clusters: check its name"
         );
+        // Otherwise the broker would take it for a marketplace.
+        let is_declared = account.tenant.is_some() || account.marketplace.is_some();
+        if let Some(other) = moved.iter().find(|it| it.tenant != new && !is_declared) {
+            bail!(
+                "the account {new} would get a cluster of the tenant {}: set its `tenant` or its `marketplace` first",
+                other.tenant
+            );
+        }
         for Cluster {
             instance_id: id, ..
         } in &moved
@@ -366,18 +399,7 @@ impl<'a> Recovery<'a> {
             let slot = cluster.slots.iter().find(|it| it.name == node);
             let host = match slot.and_then(|it| it.host.clone()) {
                 Some(host) if host.id == listed.id => host,
-                // This returns the key's host. The size is a minimum, so the smallest one resizes nothing.
-                _ => provider.acquire(&Acquire {
-                    cluster: cluster.name.clone(),
-                    key: listed.key.clone(),
-                    tenant: cluster.tenant.clone(),
-                    role: role_of(cluster, &node),
-                    size: Size::Small,
-                    tenant_limit: None,
-                    zones: Vec::new(),
-                    reserved_addresses: Vec::new(),
-                    cloud_config: None,
-                }).with_context(|| format!(
+                _ => provider.describe(&cluster.name, &cluster.tenant, role_of(cluster, &node), &listed.key).with_context(|| format!(
                     "the provider lists the host {}, but does not return it (if it was never finished, release it with the provider, and try again)",
                     listed.key
                 ))?,
@@ -406,6 +428,25 @@ impl<'a> Recovery<'a> {
         }
         transaction.put_cluster(Some(before), cluster);
         transaction.commit().await?.context(CONFLICT).map(drop)
+    }
+}
+
+/// Leases an adopted cluster's hosts to it, and returns those whose leases have changed. The inner error is the reason for a refusal.
+fn lease(pool: &Pool, cluster: &Cluster, may_take: bool) -> Result<Result<Vec<String>, String>> {
+    let slots = cluster.slots.iter();
+    let hosts = slots.filter_map(|slot| Some((cluster.key_of(&slot.name), slot.host.clone()?)));
+    let hosts = Vec::from_iter(hosts);
+    // A pool in etcd blocks on a runtime of its own, which must not happen on a thread of the caller's.
+    let leased = thread::scope(|scope| {
+        let adopt = || pool.adopt(&cluster.name, &cluster.tenant, &hosts, may_take);
+        scope
+            .spawn(adopt)
+            .join()
+            .unwrap_or_else(|panic| resume_unwind(panic))
+    });
+    match leased {
+        Err(PoolError::Rejected(reason)) => Ok(Err(reason)),
+        leased => Ok(Ok(leased?)),
     }
 }
 

@@ -101,6 +101,10 @@ pub(crate) fn remove_file(file: &Path) -> io::Result<()> {
 }
 
 /// Deletes a directory, if it exists.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only for files in transit, and hard links"
+)]
 pub(crate) fn remove_directory(directory: &Path) -> io::Result<()> {
     unless_missing(fs::remove_dir_all(directory))
 }

@@ -2,7 +2,8 @@
 
 mod token_key;
 
-use std::io::{Read as _, Write as _};
+use std::fs::File;
+use std::io::{self, BufReader, Read as _, Write as _};
 use std::path::Path;
 
 use age::{Decryptor, Encryptor, IdentityFile, NoCallbacks};
@@ -81,18 +82,18 @@ impl Key {
     /// same repository. The newest key opens the backup file that stores the password, so it gains no power.
     #[must_use]
     pub fn volume_password(&self, cluster: &str) -> Zeroizing<String> {
-        let newest = self.all.lines().next().unwrap_or_default();
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, newest.as_bytes());
-        let tag = hmac::sign(
-            &secret,
-            format!("gatehouse volume password {cluster}").as_bytes(),
-        );
-        Zeroizing::new(
-            tag.as_ref()
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
-        )
+        self.volume_passwords(cluster).next().unwrap_or_default()
+    }
+
+    /// The same for each key of the file, newest first.
+    pub fn volume_passwords(&self, cluster: &str) -> impl Iterator<Item = Zeroizing<String>> {
+        let text = format!("gatehouse volume password {cluster}");
+        self.all.lines().map(move |key| {
+            let secret = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
+            let tag = hmac::sign(&secret, text.as_bytes());
+            let digits = tag.as_ref().iter().map(|byte| format!("{byte:02x}"));
+            Zeroizing::new(digits.collect())
+        })
     }
 
     fn public_keys(&self) -> impl Iterator<Item = age::pq::Recipient> {
@@ -120,9 +121,25 @@ impl Key {
         Ok(plaintext)
     }
 
+    /// Whether all of a file can be decrypted, which also authenticates it.
+    pub(crate) fn can_decrypt(&self, file: &Path) -> bool {
+        let decrypt = || -> Result<u64> {
+            let identities = self.identities()?.into_identities()?;
+            let mut input = Decryptor::new_buffered(BufReader::new(File::open(file)?))?
+                .decrypt(identities.iter().map(|it| &**it as _))?;
+            Ok(io::copy(&mut input, &mut io::sink())?)
+        };
+        decrypt().is_ok()
+    }
+
     /// The private keys, oldest first.
     pub(super) fn secrets(&self) -> impl Iterator<Item = &str> {
         self.all.lines().rev()
+    }
+
+    /// The private keys that are not retired, newest first.
+    pub(super) fn active_secrets(&self) -> impl Iterator<Item = &str> {
+        self.all.lines().take(self.active)
     }
 
     fn identities(&self) -> std::io::Result<IdentityFile<NoCallbacks>> {

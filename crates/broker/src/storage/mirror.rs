@@ -17,7 +17,7 @@ use super::backups::{self, PARTIAL};
 
 /// The directory, beside those of the clusters, for files that are being copied.
 pub const INCOMING: &str = ".incoming";
-const MAX_ROUNDS: usize = 10;
+pub(crate) const MAX_ROUNDS: usize = 10;
 
 /// The files below a directory, by their relative paths.
 pub(crate) type Listing = BTreeMap<PathBuf, Version>;
@@ -112,20 +112,9 @@ pub(crate) async fn copy(
                 let recorded = recorded().await?;
                 obsolete.retain(|path| !recorded.contains(*path));
             }
-            if let [first, others @ ..] = &obsolete[..] {
-                let name = format!(
-                    "{} and {} more of that replica",
-                    target.join(first).display(),
-                    others.len()
-                );
-                let deletion = Deletion::decide(
-                    Asset::BackupFile,
-                    name,
-                    Reason::Expired(Expiry::Unreferenced),
-                )?;
-                obsolete
-                    .iter()
-                    .try_for_each(|path| deletion.remove_file(target.join(path)))?;
+            for path in obsolete {
+                let reason = Reason::Expired(Expiry::Unreferenced);
+                Deletion::decide(Asset::BackupFile, target.join(path), reason)?.remove_file()?;
             }
             return backups::remove_directory(staging);
         }

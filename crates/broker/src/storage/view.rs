@@ -2,23 +2,26 @@
 
 mod job;
 mod queue;
+mod records;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use config::broker::BrokerConfig;
-use store::{Batch, Event, KeyValue, LeaseId, Listing, Revision};
+use store::{Batch, Event, LeaseId, Revision};
 
 pub(crate) use self::job::Job;
-use self::queue::Queue;
+use self::queue::Queues;
+pub(crate) use self::records::{Records, claimed_task};
+use self::records::{record_of, subjects_of};
 use crate::decisions::lanes::LaneLoad;
-use crate::decisions::schedule::{self, Lane, Task};
+use crate::decisions::schedule::{self, Lane, Origin, RunningTasks, Task};
 use crate::model::clock::{self, Millis};
 use crate::model::infrastructure::Infrastructure;
-use crate::model::record::{Binding, Cluster, Controls, Operation, Rollout, Subject};
+use crate::model::record::{Chore, Cluster, Controls, Rollout, Subject};
 use crate::model::situation::{Policy, Situation};
-use crate::storage::database::{DatabaseError, decode, keys};
+use crate::storage::database::keys;
 
 /// Waiting threads look again this often, in case the clock was set.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
@@ -28,6 +31,9 @@ const BUSY_WAIT: Duration = Duration::from_secs(1);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Follows the store. The cost of a change does not depend on the number of clusters.
+///
+/// Every request takes its lock, so the whole fleet is neither decoded nor scheduled under that lock. New queues are built beside the
+/// current ones, and swapped in. They miss no change, because only one thread calls [`View::reset`] and [`View::apply`].
 pub(crate) struct View {
     pub(crate) policy: Policy,
     state: Mutex<State>,
@@ -45,14 +51,7 @@ pub(crate) struct Snapshot {
 
 #[derive(Default)]
 struct State {
-    revision: Revision,
-    /// These two by the record's key. Claims, due tasks and jobs are by their [subject](Job::subject).
-    clusters: BTreeMap<String, Arc<Cluster>>,
-    bindings: HashMap<String, Binding>,
-    claims: HashMap<String, Option<LeaseId>>,
-    /// One for each subject.
-    rollouts: [Option<Rollout>; Subject::ALL.len()],
-    controls: Controls,
+    records: Records,
     /// The broker's own problems, by their source.
     problems: BTreeMap<&'static str, String>,
     /// Whether the last heartbeat could not be written.
@@ -65,9 +64,8 @@ struct State {
     /// Whether the records have been read, and are being watched.
     is_following: bool,
     is_stopping: bool,
-    queues: [Queue; Lane::ALL.len()],
-    /// The time, task and group of each queued record. A binding's group is its cluster, and a cluster's its tenant.
-    due: HashMap<String, (Millis, Task, String)>,
+    queues: Queues,
+    /// By their [subject](Job::subject).
     jobs: HashMap<String, Job>,
 }
 
@@ -86,17 +84,23 @@ impl View {
     }
 
     /// Replaces all records.
-    pub(crate) fn reset(&self, listing: Listing) {
+    pub(crate) fn reset(&self, records: impl Into<Records>) {
+        let (mut records, mut queues): (Records, _) = (records.into(), Queues::default());
+        let at = self.policy.at(records.controls, clock::now());
+        let keys = records.clusters.keys().chain(records.bindings.keys());
+        for subject in keys.flat_map(|it| subjects_of(it)) {
+            queues.set(
+                &subject,
+                records.next(&subject, RunningTasks::default(), &at),
+            );
+        }
         let mut state = self.lock();
-        let clusters = state.clusters.keys().chain(state.bindings.keys()).cloned();
-        let claims = state.claims.keys().map(|it| keys::claim(it));
-        let known = clusters
-            .chain(claims)
-            .chain(Subject::ALL.map(|it| keys::rollout(it).to_owned()));
-        let mut events: Vec<Event> = known.map(Event::Delete).collect();
-        events.extend(listing.entries.into_iter().map(Event::Put));
-        self.change(&mut state, listing.revision, events);
+        // The old ones are freed after the lock is released.
+        std::mem::swap(&mut state.records, &mut records);
+        std::mem::swap(&mut state.queues, &mut queues);
+        self.requeue_running(&mut state);
         state.is_following = true;
+        self.announce(&mut state);
         self.queued.iter().for_each(Condvar::notify_all);
     }
 
@@ -132,98 +136,93 @@ impl View {
     }
 
     pub(crate) fn situation(&self) -> Situation<'_> {
-        self.policy.at(self.lock().controls, clock::now())
+        self.policy.at(self.lock().records.controls, clock::now())
     }
 
     /// How many of a lane's tasks are due but not started, and how many are running.
     pub(crate) fn load(&self, lane: Lane) -> (usize, usize) {
         let (state, now) = (self.lock(), clock::now());
         let running = state.jobs.values().filter(|it| it.task.lane() == lane);
-        (state.queues[lane as usize].count_due(now), running.count())
+        let due =
+            [Origin::Tenant, Origin::Broker].map(|it| state.queues.of(lane, it).count_due(now));
+        (due.iter().sum(), running.count())
+    }
+
+    /// The chore that the cluster's operation is queued behind.
+    pub(crate) fn awaited(&self, cluster: &Cluster) -> Option<Chore> {
+        if !cluster.operation.is_in_progress() {
+            return None;
+        }
+        let running = self.lock().running(&keys::cluster(&cluster.name));
+        schedule::awaited(cluster, running, &self.situation())
     }
 
     pub(crate) fn apply(&self, batch: Batch) {
-        self.change(&mut self.lock(), batch.revision, batch.events);
-    }
-
-    fn change(&self, state: &mut State, revision: Revision, events: Vec<Event>) {
-        let before = state.controls;
-        for event in events {
+        let mut state = self.lock();
+        let before = state.records.controls;
+        for event in batch.events {
             let key = match event {
                 Event::Put(entry) => {
-                    if let Err(error) = state.put(&entry) {
-                        tracing::error!(%error, "ignoring a record");
-                        state.delete(&entry.key);
-                    }
+                    state.records.put(&entry);
                     entry.key
                 }
                 Event::Delete(key) => {
-                    state.delete(&key);
+                    state.records.delete(&key);
                     key
                 }
             };
-            self.requeue(state, key.strip_prefix(keys::CLAIMS).unwrap_or(&key));
+            self.requeue(&mut state, key.strip_prefix(keys::CLAIMS).unwrap_or(&key));
         }
-        // A pause or a jump of the clock changes what is due everywhere.
-        if (Controls {
+        state.records.revision = batch.revision;
+        self.announce(&mut state);
+        let after = Controls {
             heartbeat: before.heartbeat,
-            ..state.controls
-        }) != before
-        {
-            let all: Vec<String> = state
-                .clusters
-                .keys()
-                .chain(state.bindings.keys())
-                .cloned()
-                .collect();
-            all.iter().for_each(|key| self.requeue(state, key));
+            ..state.records.controls
+        };
+        // A pause or a jump of the clock changes what is due everywhere. Until then, each job checks whether its task still is.
+        if after != before {
+            self.requeue_running(&mut state);
+            let records = state.records.clone();
+            drop(state);
+            self.reset(records);
         }
-        state.revision = revision;
+    }
+
+    /// Publishes a new revision of the records.
+    fn announce(&self, state: &mut State) {
+        let offsite_backup = &state.records.offsite_backup;
+        state
+            .infrastructure
+            .offsite_backup
+            .clone_from(offsite_backup);
         self.advanced.notify_all();
     }
 
-    /// Takes a record's key, or either of its subjects.
-    fn requeue(&self, state: &mut State, subject: &str) {
-        let key = record_of(subject);
-        self.requeue_subject(state, key);
-        if key.starts_with(keys::CLUSTERS) {
-            self.requeue_subject(state, &format!("{}{key}", keys::BACKUPS));
+    /// Requeues the records that have a job or a claim.
+    fn requeue_running(&self, state: &mut State) {
+        let subjects = state.jobs.keys().chain(state.records.claims.keys());
+        for subject in Vec::from_iter(subjects.cloned()) {
+            self.requeue(state, &subject);
         }
     }
 
-    fn requeue_subject(&self, state: &mut State, subject: &str) {
+    /// Queues a record's next tasks, and cancels its superseded jobs. Takes the record's key, or either of its subjects.
+    fn requeue(&self, state: &mut State, subject: &str) {
         let key = record_of(subject);
-        if let Some((at, task, group)) = state.due.remove(subject) {
-            state.queues[task.lane() as usize].remove(&group, &(at, subject.to_owned()));
-        }
-        let at = self.policy.at(state.controls, clock::now());
-        if let Some((job, cluster)) = state.jobs.get(subject).zip(state.clusters.get(key))
-            && job.is_superseded(cluster, &at)
-        {
-            job.cancel();
-        }
-        if state.is_taken(subject) {
-            return;
-        }
-        let due = match state.clusters.get(key) {
-            Some(cluster) if key != subject => schedule::next_backup(cluster, &at),
-            Some(cluster) => schedule::next(
-                cluster,
-                state.is_taken(&format!("{}{key}", keys::BACKUPS)),
-                &at,
-            ),
-            None => {
-                let operation = state.bindings.get(key).map(|it| &it.operation);
-                operation
-                    .filter(|it| it.is_in_progress())
-                    .map(|it| (schedule::next_attempt(it, &at), Task::Binding))
+        let at = self.policy.at(state.records.controls, clock::now());
+        let running = state.running(key);
+        for subject in subjects_of(key) {
+            let cluster = state.records.clusters.get(key);
+            if let Some((job, cluster)) = state.jobs.get(&subject).zip(cluster)
+                && job.is_superseded(cluster, &at)
+            {
+                job.cancel();
             }
-        };
-        if let Some(((at, task), (tenant, _))) = due.zip(state.owner(key)) {
-            let group = keys::cluster_of_binding(key).unwrap_or(tenant).to_owned();
-            state.queues[task.lane() as usize].insert(&group, (at, subject.to_owned()));
-            state.due.insert(subject.to_owned(), (at, task, group));
-            self.queued[task.lane() as usize].notify_one();
+            let next = state.records.next(&subject, running, &at);
+            if let Some((_, task, _)) = next {
+                self.queued[task.lane() as usize].notify_one();
+            }
+            state.queues.set(&subject, next);
         }
     }
 
@@ -254,7 +253,7 @@ impl View {
         let limit = Duration::from_secs(1);
         let waited = self
             .advanced
-            .wait_timeout_while(self.lock(), limit, |it| it.revision < seen);
+            .wait_timeout_while(self.lock(), limit, |it| it.records.revision < seen);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         state.jobs.remove(&job.subject());
         self.queued[job.task.lane() as usize].notify_one();
@@ -317,37 +316,44 @@ impl View {
         &self,
         read: impl FnOnce(&mut dyn Iterator<Item = &Cluster>) -> T,
     ) -> T {
-        read(&mut self.lock().clusters.values().map(|it| &**it))
+        read(&mut self.lock().records.clusters().map(|it| &**it))
     }
 
     /// The clusters that meet a condition, which must not call the view.
     pub(crate) fn clusters_where(&self, is_wanted: impl Fn(&Cluster) -> bool) -> Vec<Arc<Cluster>> {
         let state = self.lock();
         state
-            .clusters
-            .values()
+            .records
+            .clusters()
             .filter(|it| is_wanted(it))
             .cloned()
             .collect()
     }
 
+    pub(crate) fn revision(&self) -> Revision {
+        self.lock().records.revision
+    }
+
     pub(crate) fn snapshot(&self) -> Snapshot {
         let state = self.lock();
-        let is_claimed = |key: &String| {
-            state.claims.contains_key(key)
-                || state
-                    .claims
-                    .contains_key(&format!("{}{key}", keys::BACKUPS))
+        let (records, revision) = (&state.records, state.records.revision);
+        let clusters = Vec::from_iter(records.clusters().cloned());
+        let claims = records.claims.keys().map(|it| record_of(it));
+        let claimed = claims.filter_map(|it| Some(records.clusters.get(it)?.name.clone()));
+        let claimed: HashSet<String> = claimed.collect();
+        drop(state);
+        let with_claim = |cluster: Arc<Cluster>| {
+            let is_claimed = claimed.contains(&cluster.name);
+            (cluster, is_claimed)
         };
-        let cluster = |(key, it): (&String, &Arc<Cluster>)| (Arc::clone(it), is_claimed(key));
         Snapshot {
-            revision: state.revision,
-            clusters: state.clusters.iter().map(cluster).collect(),
+            revision,
+            clusters: clusters.into_iter().map(with_claim).collect(),
         }
     }
 
     pub(crate) fn rollout(&self, subject: Subject) -> Option<Rollout> {
-        self.lock().rollouts[subject as usize].clone()
+        self.lock().records.rollouts[subject as usize].clone()
     }
 }
 
@@ -360,58 +366,27 @@ pub(crate) async fn wait_until(condition: impl Fn() -> bool) -> bool {
     condition()
 }
 
-fn record_of(subject: &str) -> &str {
-    subject.strip_prefix(keys::BACKUPS).unwrap_or(subject)
-}
-
 impl State {
     fn is_leader(&self, config: &BrokerConfig) -> bool {
         config.replication.is_none() || self.lease.is_some() && self.lease == self.leader_lease
     }
 
     /// A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
-    fn is_taken(&self, subject: &str) -> bool {
-        self.jobs.contains_key(subject)
-            || self.claims.get(subject).is_some_and(|it| *it != self.lease)
+    fn task_of(&self, subject: &str) -> Option<Task> {
+        let foreign = self
+            .records
+            .claims
+            .get(subject)
+            .filter(|it| it.0 != self.lease);
+        let own = self.jobs.get(subject).map(|it| it.task);
+        own.or(foreign.map(|it| it.1))
     }
 
-    fn put(&mut self, entry: &KeyValue) -> Result<(), DatabaseError> {
-        let key = entry.key.clone();
-        if let Some(record) = key.strip_prefix(keys::CLAIMS) {
-            self.claims.insert(record.to_owned(), entry.lease);
-        } else if key.starts_with(keys::CLUSTERS) {
-            self.clusters.insert(key, Arc::new(decode(entry)?));
-        } else if key.starts_with(keys::BINDINGS) {
-            let binding = Binding {
-                encrypted: None,
-                ..decode(entry)?
-            };
-            self.bindings.insert(key, binding);
-        } else if key == keys::CONTROLS {
-            self.controls = decode(entry)?;
-        } else if key == keys::OFFSITE_BACKUP {
-            self.infrastructure.offsite_backup = Some(decode(entry)?);
-        } else if let Some(rollout) = self.rollout_mut(&key) {
-            *rollout = Some(decode(entry)?);
+    fn running(&self, key: &str) -> RunningTasks {
+        RunningTasks {
+            main: self.task_of(key),
+            backup: self.task_of(&format!("{}{key}", keys::BACKUPS)),
         }
-        Ok(())
-    }
-
-    fn delete(&mut self, key: &str) {
-        if let Some(record) = key.strip_prefix(keys::CLAIMS) {
-            self.claims.remove(record);
-        } else if let Some(rollout) = self.rollout_mut(key) {
-            *rollout = None;
-        }
-        self.clusters.remove(key);
-        self.bindings.remove(key);
-    }
-
-    fn rollout_mut(&mut self, key: &str) -> Option<&mut Option<Rollout>> {
-        let subject = Subject::ALL
-            .into_iter()
-            .find(|it| keys::rollout(*it) == key)?;
-        Some(&mut self.rollouts[subject as usize])
     }
 
     /// The lane's earliest task that may start. A cluster runs one binding at a time, so that one which hangs leaves its tenant's share
@@ -420,28 +395,42 @@ impl State {
         let may_work = self.is_following && self.is_leader(config);
         let (config, now) = (&config.operations, Instant::now());
         let running = || self.jobs.values().filter(|it| it.task.lane() == lane);
-        let load = LaneLoad::new(
-            lane,
-            config,
-            running().map(|job| (&*job.tenant, now - job.started)),
-        );
-        let lease = self.lease.filter(|_| may_work && !load.is_closed())?;
-        let may_start = |subject: &str| {
+        let lease = self.lease.filter(|_| may_work)?;
+        let may_start = |subject: &str, load: &LaneLoad<'_>| {
             let key = record_of(subject);
             let is_cluster_busy = keys::cluster_of_binding(key).is_some_and(|cluster| {
                 running().any(|job| keys::cluster_of_binding(&job.key) == Some(cluster))
             });
-            let queued = self.owner(key).zip(self.due.get(subject));
             !is_cluster_busy
-                && queued.is_some_and(|((tenant, _), (_, task, _))| load.may_start(tenant, *task))
+                && self
+                    .records
+                    .owner(key)
+                    .is_some_and(|it| load.may_start(it.0))
         };
-        let (at, subject) = self.queues[lane as usize].first(may_start)?;
+        let first_of = |origin: Origin| {
+            let ages = running().map(|job| (job.task, &*job.tenant, now - job.started));
+            let load =
+                Some(LaneLoad::new(lane, origin, config, ages)).filter(|it| !it.is_closed())?;
+            self.queues
+                .of(lane, origin)
+                .first(|it| may_start(it, &load))
+        };
+        // Among those that are due, the request goes first.
+        let firsts = [Origin::Tenant, Origin::Broker]
+            .into_iter()
+            .filter_map(first_of);
+        let due_by = clock::now();
+        let (at, subject) = firsts.min_by_key(|it| it.0.max(due_by))?;
         let key = record_of(subject);
-        let (tenant, operation) = self.owner(key)?;
-        let contacted = self.clusters.get(key).filter(|_| lane == Lane::Backups);
+        let (tenant, operation) = self.records.owner(key)?;
+        let contacted = self
+            .records
+            .clusters
+            .get(key)
+            .filter(|_| lane == Lane::Backups);
         let job = Job {
             key: key.to_owned(),
-            task: self.due.get(subject)?.1,
+            task: self.queues.task_of(subject)?,
             lease,
             cancelled: Arc::default(),
             started: now,
@@ -456,15 +445,72 @@ impl State {
         };
         Some((*at, job))
     }
+}
 
-    /// A record's tenant and operation.
-    fn owner(&self, key: &str) -> Option<(&str, &Operation)> {
-        match self.clusters.get(key) {
-            Some(cluster) => Some((&cluster.tenant, &cluster.operation)),
-            None => self
-                .bindings
-                .get(key)
-                .map(|it| (&*it.tenant, &it.operation)),
+#[cfg(test)]
+mod tests {
+    use store::{KeyValue, Listing};
+
+    use super::*;
+    use crate::fixtures;
+    use crate::model::record::Drift;
+    use crate::storage::database::encode;
+
+    fn entry(key: &str, record: &impl serde::Serialize, lease: Option<LeaseId>) -> KeyValue {
+        KeyValue {
+            key: key.to_owned(),
+            value: encode(record).into(),
+            created: Revision(1),
+            modified: Revision(1),
+            lease,
         }
+    }
+
+    #[test]
+    fn rebuilt_queues_leave_out_what_is_running_here_or_on_another_broker() {
+        let policy = fixtures::at(0).policy;
+        let view = View::new(Policy {
+            config: Arc::clone(&policy.config),
+            releases: Vec::new(),
+            settings: policy.settings.clone(),
+            keys: Vec::new(),
+            retired_keys: Vec::new(),
+        });
+        let mut entries = Vec::from(["k1", "k2", "k3"].map(|name| {
+            let mut cluster = fixtures::running();
+            (cluster.name, cluster.drift) = (name.to_owned(), Drift::Harmless);
+            entry(&keys::cluster(name), &cluster, None)
+        }));
+        let claim = keys::claim(&keys::cluster("k1"));
+        entries.push(entry(&claim, &"repair", Some(LeaseId(2))));
+        let reset = || {
+            view.reset(Listing {
+                revision: Revision(1),
+                entries: entries.clone(),
+            });
+        };
+        view.set_lease(Some(LeaseId(1)));
+        view.lead(LeaseId(1));
+        reset();
+        let job = view.take(Lane::Maintenance).unwrap();
+        assert_eq!(job.key, keys::cluster("k2"));
+        reset();
+        assert_eq!(view.load(Lane::Maintenance), (1, 1));
+
+        let set_paused = |is_paused| {
+            let controls = Controls {
+                is_paused,
+                ..Controls::default()
+            };
+            view.apply(Batch {
+                revision: Revision(2),
+                events: vec![Event::Put(entry(keys::CONTROLS, &controls, None))],
+            });
+            view.load(Lane::Maintenance)
+        };
+        assert!(!job.is_cancelled());
+        assert_eq!(set_paused(true), (0, 1));
+        assert!(job.is_cancelled());
+        assert_eq!(set_paused(false), (1, 1));
     }
 }

@@ -6,8 +6,10 @@ use std::time::Duration;
 use config::broker::{Release, Template};
 
 use crate::decisions::gate::Permit;
-use crate::driver::{BackupReport, BackupRules, Context, Report, VolumeChange};
-use crate::hosts::provider::{self, Acquire, Host, Listed, Resize, Start};
+use crate::driver::{
+    BackupRepair, BackupReport, BackupRules, Context, Report, SupersededBackup, VolumeChange,
+};
+use crate::hosts::provider::{self, Acquire, Host, Listed, Resize, SilentHosts, Start};
 use crate::model::failure::Failure;
 use crate::model::record::{Cluster, Rollout, Shape, Subject};
 use crate::model::situation::Situation;
@@ -24,6 +26,9 @@ pub(crate) trait Backend: Sync {
     ) -> Result<(), Failure>;
 
     fn fleet(&self) -> Vec<Arc<Cluster>>;
+    fn backup_repair(&self, _cluster: &str) -> Option<BackupRepair> {
+        None
+    }
     fn backup_rules(&self, cluster: &Cluster) -> BackupRules;
     fn rollout(&self, subject: Subject) -> Result<Option<Rollout>, Failure>;
     /// Changes the job's record, unless `change` fails. It may run more than once.
@@ -37,8 +42,8 @@ pub(crate) trait Backend: Sync {
     fn await_first_boot(&self, hosts: &[(&str, &Host)]) -> Result<(), Failure>;
     fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure>;
     fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure>;
-    /// Powers on those of the hosts that are stopped, and returns their keys.
-    fn start_stopped(&self, request: &Start) -> Result<Vec<String>, Failure>;
+    /// Powers on those of the hosts that are stopped.
+    fn start_stopped(&self, request: &Start) -> Result<SilentHosts, Failure>;
     fn resize(&self, request: &Resize) -> Result<(), Failure>;
     fn release(&self, request: &provider::Release, permit: &Permit) -> Result<(), Failure>;
 
@@ -72,6 +77,12 @@ pub(crate) trait Backend: Sync {
         rules: &BackupRules,
         context: &dyn Context,
     ) -> Result<BackupReport, Failure>;
+    fn back_up_superseded(
+        &self,
+        desired: &Desired<'_>,
+        request: &SupersededBackup<'_>,
+        context: &dyn Context,
+    ) -> Result<Vec<String>, Failure>;
     fn rescue_volumes(
         &self,
         desired: &Desired<'_>,

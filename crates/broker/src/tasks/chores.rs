@@ -1,7 +1,7 @@
 //! One attempt at work that the broker starts by itself.
 
 use super::session::Session;
-use super::{attempt, backup, converge, hosts, order, replace, rollout};
+use super::{attempt, backup, converge, hosts, order, replace, rollout, superseded};
 use crate::model::clock::Millis;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Attempt, Chore, Cluster, Drift, Phase, Subject, Upgrade};
@@ -17,12 +17,14 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
         Chore::Repair => converge::reconcile(session, "Repairing the cluster"),
         Chore::Check => session
             .check()
-            .map(|report| hosts::start_stopped(session, &report)),
-        Chore::Backup => backup::take(session, "Taking a backup").map(drop),
+            .and_then(|report| hosts::ask_about_silent(session, &report)),
+        Chore::Backup => {
+            backup::take(session, "Taking a backup").and_then(|_| superseded::back_up(session))
+        }
         Chore::VolumeBackup => backup::add_point(session, "Backing up the volumes", |it| {
             it.is_only_snapshots = true
         })
-        .map(drop),
+        .and_then(|_| superseded::back_up(session)),
         Chore::Purge => backup::purge(session),
     });
     let has_recorded = result.is_ok() && matches!(chore, Chore::Check | Chore::Purge);

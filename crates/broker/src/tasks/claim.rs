@@ -8,10 +8,11 @@ use serde::de::DeserializeOwned;
 use store::{KeyValue, Revision, StoreError};
 
 use super::cancelled;
+use crate::decisions::schedule::Task;
 use crate::model::failure::Failure;
 use crate::shared::Broker;
 use crate::storage::database::{DatabaseError, Transaction, keys};
-use crate::storage::view::Job;
+use crate::storage::view::{Job, claimed_task};
 
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -30,24 +31,30 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// Claims the record, if no other broker has it and `due` returns it.
+    /// Claims the record, if no other broker has it and `due` returns it. That also gets the task that another broker runs under the
+    /// cluster's other claim. The view keeps this broker's own tasks apart.
     pub(super) fn take<T>(
         &self,
-        due: impl Fn(&KeyValue) -> Result<Option<T>, DatabaseError>,
+        due: impl Fn(&KeyValue, Option<Task>) -> Result<Option<T>, DatabaseError>,
     ) -> Option<T> {
         let key = keys::claim(&self.job.subject());
         let taken = self.transact(async |transaction| {
+            let other = match self.job.other_subject() {
+                Some(subject) => transaction.entry(&keys::claim(&subject)).await?,
+                None => None,
+            };
+            let other = other.filter(|it| it.lease != Some(self.job.lease));
             let claim = transaction.entry(&key).await?;
             let record = transaction.entry(&self.job.key).await?;
             let is_free = claim.is_none_or(|it| it.lease == Some(self.job.lease));
             let record = record
                 .filter(|_| is_free)
                 .as_ref()
-                .map(&due)
+                .map(|it| due(it, other.as_ref().map(claimed_task)))
                 .transpose()?
                 .flatten();
             if record.is_some() {
-                transaction.put(key.clone(), &self.job.task.name(), Some(self.job.lease));
+                transaction.put(key.clone(), &self.job.task, Some(self.job.lease));
             }
             Ok(record)
         });

@@ -5,17 +5,19 @@ use config::roles::Role;
 
 use super::session::{Call, Session};
 use super::{Desired, hosts};
-use crate::decisions::limits::Breaker;
+use crate::decisions::control_plane::{self, Recovery};
+use crate::decisions::limits::{self, Breaker};
 use crate::decisions::rollout;
 use crate::decisions::schedule::{self, Task};
 use crate::decisions::slots::{self, Review};
 use crate::driver::{self, Report};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Chore, Cluster, Drift, Phase, SlotState, Stage, UpgradeState};
+use crate::model::record::{Chore, Cluster, Drift, Phase, Shape, SlotState, Stage, UpgradeState};
 use crate::model::situation::Situation;
 
 /// Makes the hosts match the shape at the cluster's release. Workers that were already down are skipped.
 pub(super) fn reconcile(session: &Session<'_>, title: &str) -> Result<(), Failure> {
+    restore_control_plane(session)?;
     // Each further round follows the removal of a host, and `limits` bounds their substitutes.
     loop {
         let filled = fill(session, None);
@@ -25,7 +27,7 @@ pub(super) fn reconcile(session: &Session<'_>, title: &str) -> Result<(), Failur
         }
         review(session)?;
         let before = session.cluster();
-        let result = apply(session, &before.release, title).or_else(|it| excuse(session, it));
+        let result = apply(session, &before.release, title, None).or_else(|it| excuse(session, it));
         let after = session.cluster();
         let has_discarded = |role: &Role| {
             after.members(*role).count()
@@ -45,6 +47,67 @@ pub(super) fn reconcile(session: &Session<'_>, title: &str) -> Result<(), Failur
             result => return result,
         }
     }
+}
+
+/// Replaces the masters of a cluster that has lost its quorum for good, or finishes that. Does nothing in any other cluster.
+fn restore_control_plane(session: &Session<'_>) -> Result<(), Failure> {
+    let recovery = || control_plane::recovery(&session.cluster(), &session.at());
+    let is_unfinished = session.cluster().is_restoring_control_plane();
+    if !is_unfinished && recovery().is_none() {
+        return Ok(());
+    }
+    let recovery = loop {
+        session.check()?;
+        let message = "a master is unreachable, so the restore of the control plane cannot finish";
+        match recovery() {
+            None if is_unfinished => return Err(Failure::new(FailureKind::Unreachable, message)),
+            None => return Ok(()),
+            Some(recovery) if recovery.has_substitutes(&session.cluster(), &session.shape) => {
+                break recovery;
+            }
+            Some(recovery) => acquire_masters(session, &recovery)?,
+        }
+    };
+    let release = session.cluster().release;
+    let result = apply(
+        session,
+        &release,
+        "Restoring the control plane",
+        Some(&recovery),
+    );
+    if let Err(failure) = result {
+        // A worker that has failed is repaired or replaced like any other, for which the control plane must be back.
+        let cluster = session.cluster();
+        let is_worker =
+            |node: &String| cluster.slot(node).is_some_and(|it| it.role == Role::Worker);
+        let is_back = !failure.nodes.is_empty()
+            && failure.nodes.iter().all(is_worker)
+            && session.check()?.workers_down.is_some();
+        if !is_back {
+            return Err(failure);
+        }
+    }
+    let now = session.at().now;
+    let recorded = session.update(|cluster| {
+        if cluster.restore_from.take().is_some() {
+            cluster.control_plane_restored = Some(now);
+        }
+        cluster.volumes.last_run = 0;
+        cluster.attempts.retain(|chore, _| !chore.is_backup());
+    });
+    recorded.map(drop)
+}
+
+/// The lost masters stay in the record meanwhile, so nothing is lost if they return.
+fn acquire_masters(session: &Session<'_>, recovery: &Recovery) -> Result<(), Failure> {
+    let with_substitutes = Shape {
+        masters: session.shape.masters + recovery.lost.len(),
+        workers: 0,
+        ..session.shape.clone()
+    };
+    limits::check_substitutions(&session.cluster(), session.at().now)?;
+    session.update(|it| slots::grow(it, &with_substitutes, None))?;
+    hosts::acquire(session)
 }
 
 /// Acquires the hosts that the shape lacks, and a spare of this role.
@@ -89,16 +152,29 @@ fn review(session: &Session<'_>) -> Result<(), Failure> {
     recorded.map(drop)
 }
 
-/// Applies the cluster file at `release`, then releases the hosts that have left.
-fn apply(session: &Session<'_>, release: &Release, title: &str) -> Result<(), Failure> {
-    let booted = hosts::await_first_boot(session);
-    let cluster = session.progress(title)?;
+/// Applies the cluster file at `release`, or restores it from a backup, then releases the hosts that have left.
+fn apply(
+    session: &Session<'_>,
+    release: &Release,
+    title: &str,
+    recovery: Option<&Recovery>,
+) -> Result<(), Failure> {
+    let as_approved = |mut cluster: Cluster| {
+        if let Some(recovery) = recovery {
+            recovery.begin(&mut cluster);
+        }
+        cluster
+    };
+    let booted = hosts::await_first_boot(session, &as_approved(session.cluster()));
+    let cluster = as_approved(session.progress(title)?);
     let call = Call {
         session,
         installs: Some(release),
         may_disrupt: matches!(session.job.task, Task::Order | Task::Chore(Chore::Upgrade))
             || session.at().is_window_open(&cluster)
-            || schedule::is_urgent(&cluster, &session.shape),
+            || schedule::is_urgent(&cluster, &session.shape)
+            || recovery.is_some(),
+        recovery,
         title,
     };
     let desired = Desired {
@@ -109,12 +185,12 @@ fn apply(session: &Session<'_>, release: &Release, title: &str) -> Result<(), Fa
         .restore_from
         .as_ref()
         .or(cluster.backups.first().map(|it| &it.file));
-    let result = booted.and_then(
-        |()| match backup.filter(|_| cluster.phase == Phase::Creating) {
+    let result = booted.and_then(|()| {
+        match backup.filter(|_| cluster.phase == Phase::Creating || recovery.is_some()) {
             Some(file) => session.backend.restore(&desired, file, &call),
             None => session.backend.apply(&desired, &call),
-        },
-    );
+        }
+    });
     let at = session.at();
     let cluster = session.update(|cluster| match &result {
         Ok(()) => settle(session, cluster, release, &[], &at),
@@ -197,6 +273,7 @@ fn excuse(session: &Session<'_>, failure: Failure) -> Result<(), Failure> {
 
 /// Upgrades to `to`, one minor version at a time. No worker may be skipped, or it would fall too far behind.
 pub(super) fn upgrade(session: &Session<'_>, to: &Release) -> Result<(), Failure> {
+    restore_control_plane(session)?;
     fill(session, None)?;
     review(session)?;
     let cluster = session.cluster();
@@ -214,6 +291,7 @@ pub(super) fn upgrade(session: &Session<'_>, to: &Release) -> Result<(), Failure
             session,
             it,
             &format!("Upgrading to Kubernetes {}", it.kubernetes),
+            None,
         )
     })
 }

@@ -10,10 +10,10 @@ use crate::decisions::gate::{self, Asset, Refusal};
 use crate::decisions::schedule::Task;
 use crate::decisions::{limits, slots, zones};
 use crate::driver::{self, Report};
-use crate::hosts::provider::{Acquire, Condition, Listed, Release, Start};
+use crate::hosts::provider::{Acquire, Condition, Listed, Release, SilentHosts, Start};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, KeptHost, Slot, SlotState, Stage};
+use crate::model::record::{Cluster, DiskLoss, KeptHost, Slot, SlotState, Stage};
 
 /// Acquires a host for every active slot that has none. Hosts that have left are released first, so they cannot pile up.
 pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
@@ -98,10 +98,9 @@ fn fill_slot(
 }
 
 /// Waits for the hosts that the next apply installs, if their provider has left that to the broker.
-pub(super) fn await_first_boot(session: &Session<'_>) -> Result<(), Failure> {
-    let cluster = session.cluster();
+pub(super) fn await_first_boot(session: &Session<'_>, cluster: &Cluster) -> Result<(), Failure> {
     let unused =
-        driver::in_file(&cluster, &session.shape).filter(|slot| slot.stage == Stage::Unused);
+        driver::in_file(cluster, &session.shape).filter(|slot| slot.stage == Stage::Unused);
     let hosts = unused.filter_map(|slot| Some((slot.name.as_str(), slot.host.as_ref()?)));
     let booting = Vec::from_iter(hosts.filter(|(_, host)| host.cloud_init));
     if booting.is_empty() {
@@ -111,31 +110,56 @@ pub(super) fn await_first_boot(session: &Session<'_>) -> Result<(), Failure> {
     session.backend.await_first_boot(&booting)
 }
 
-/// Has the provider power on the members that a check could not reach. A cloud leaves its servers off after a hypervisor's reboot.
-pub(super) fn start_stopped(session: &Session<'_>, report: &Report) {
+/// Asks the provider about the members that a check could not reach. It powers on those that are off, as a cloud leaves them after a
+/// hypervisor's reboot, and reports those whose disks are gone.
+pub(super) fn ask_about_silent(session: &Session<'_>, report: &Report) -> Result<(), Failure> {
     let cluster = session.cluster();
-    if session.at().is_paused(&cluster) {
-        return;
-    }
+    let is_machine = |slot: &Slot| slot.host.as_ref().is_some_and(|host| host.cloud_init);
     // A check that could not run names no host.
-    let is_silent =
-        |slot: &&Slot| report.workers_down.is_none() || report.unreachable.contains(&slot.name);
-    let is_machine = |slot: &&Slot| slot.host.as_ref().is_some_and(|host| host.cloud_init);
+    let is_silent = |slot: &&Slot| {
+        report.unreachable.contains(&slot.name)
+            || (report.workers_down.is_none() && is_machine(slot))
+    };
     let members = cluster.slots.iter().filter(|slot| slot.is_member());
-    let silent = members.filter(is_machine).filter(is_silent);
+    let silent = Vec::from_iter(members.filter(is_silent));
+    if silent.is_empty() || session.at().is_paused(&cluster) {
+        return Ok(());
+    }
+    let machines = silent.iter().filter(|slot| is_machine(slot));
     let request = Start {
         cluster: cluster.name.clone(),
-        keys: Vec::from_iter(silent.map(|slot| cluster.key_of(&slot.name))),
+        keys: Vec::from_iter(machines.map(|slot| cluster.key_of(&slot.name))),
     };
-    if request.keys.is_empty() {
-        return;
-    }
-    match session.backend.start_stopped(&request) {
-        Ok(keys) if keys.is_empty() => {}
-        Ok(keys) => tracing::info!(cluster = cluster.name, ?keys, "started stopped hosts"),
+    let SilentHosts { started, lost } = match session.backend.start_stopped(&request) {
+        Ok(hosts) => hosts,
         // The next check tries again.
-        Err(error) => tracing::warn!(cluster = cluster.name, %error, "cannot start stopped hosts"),
+        Err(error) => {
+            tracing::warn!(cluster = cluster.name, %error, "cannot ask the provider about unreachable hosts");
+            return Ok(());
+        }
+    };
+    if !started.is_empty() {
+        tracing::info!(cluster = cluster.name, keys = ?started, "started stopped hosts");
     }
+    for slot in silent.iter().filter(|slot| {
+        slot.stage != Stage::Unused
+            && slot.disk_loss != Some(DiskLoss::Provider)
+            && report.unreachable.contains(&slot.name)
+            && lost.contains(&cluster.key_of(&slot.name))
+    }) {
+        tracing::warn!(
+            cluster = cluster.name,
+            node = slot.name,
+            "the provider reports a host's disk as lost"
+        );
+        session.update(|cluster| {
+            if let Some(slot) = cluster.slot_mut(&slot.name) {
+                slot.disk_loss = Some(DiskLoss::Provider);
+            }
+            cluster.check_at = 0;
+        })?;
+    }
+    Ok(())
 }
 
 /// Releases the hosts of releasing slots, and any that an interrupted `acquire` has left behind.

@@ -14,17 +14,24 @@ use super::claim::Claim;
 use super::{Backend, Desired};
 use crate::decisions::gate::Permit;
 use crate::decisions::volumes;
-use crate::driver::{self, BackupReport, BackupRules, Context, Report, Target, VolumeChange};
+use crate::driver::{
+    self, BackupRepair, BackupReport, BackupRules, Context, Report, SupersededBackup, Target,
+    VolumeChange,
+};
 use crate::hosts::first_boot::LOGIN_USER;
-use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize, Start};
+use crate::hosts::provider::{
+    Acquire, Host, Listed, Provider, Release, Resize, SilentHosts, Start,
+};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject, TokenKeys};
+use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject, TokenKeys, VolumeRequest};
 use crate::model::situation::Situation;
 use crate::replication;
 use crate::state::adoption;
 use crate::storage::database::keys;
+use crate::storage::manifest::Depth;
 use crate::storage::{backups, sealed_order};
+use crate::transactions::bindings;
 
 /// How many of a cluster's hosts are acquired, awaited or released at a time. Each call is a process, and a request to a cloud.
 const MAX_PARALLEL_CALLS: usize = 16;
@@ -51,6 +58,10 @@ impl Backend for Claim<'_> {
         self.broker
             .view
             .with_clusters(|all| volumes::rules(cluster, all, &at))
+    }
+
+    fn backup_repair(&self, cluster: &str) -> Option<BackupRepair> {
+        replication::backup_repair(self.broker, cluster)
     }
 
     fn fleet(&self) -> Vec<Arc<Cluster>> {
@@ -137,7 +148,7 @@ impl Backend for Claim<'_> {
         self.provider().list(cluster)
     }
 
-    fn start_stopped(&self, request: &Start) -> Result<Vec<String>, Failure> {
+    fn start_stopped(&self, request: &Start) -> Result<SilentHosts, Failure> {
         self.provider().start_stopped(request)
     }
 
@@ -152,13 +163,25 @@ impl Backend for Claim<'_> {
     fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
         let order = adoption::order_of(desired.cluster, desired.shape, desired.release);
         let target = Target {
-            order: Some(sealed_order::seal(&self.broker.key, &order, clock::now())),
+            order: Some(sealed_order::seal(
+                &self.broker.key,
+                &order,
+                self.broker.config.secrets_serial,
+                clock::now(),
+            )),
             ..self.target(desired)
         };
         self.broker
             .driver
             .set_owner(&target, &desired.cluster.tenant);
-        let result = self.broker.driver.apply(&target, context);
+        // The volumes of an abandoned worker may be restored.
+        let depth = match target.abandon.is_empty() {
+            true => Depth::Metadata,
+            false => Depth::AllData,
+        };
+        let result = self.reading(desired, depth, || {
+            self.broker.driver.apply(&target, context)
+        });
         self.after_installation(desired, result)
     }
 
@@ -187,11 +210,23 @@ impl Backend for Claim<'_> {
         context: &dyn Context,
     ) -> Result<(), Failure> {
         let file = backups::path(&self.broker.config.backups, &desired.cluster.name, file);
-        let target = self.target(desired);
+        let valid_bindings = || {
+            self.write(async |transaction| {
+                let names = bindings::valid_credentials(transaction, &desired.cluster.name);
+                names.await.map(Some)
+            })
+        };
+        let is_running = desired.cluster.phase == Phase::Running;
+        let target = Target {
+            valid_bindings: is_running.then(valid_bindings).transpose()?,
+            ..self.target(desired)
+        };
         self.broker
             .driver
             .set_owner(&target, &desired.cluster.tenant);
-        let result = self.broker.driver.restore(&target, &file, context);
+        let result = self.reading(desired, Depth::AllData, || {
+            self.broker.driver.restore(&target, &file, context)
+        });
         self.after_installation(desired, result)
     }
 
@@ -222,9 +257,11 @@ impl Backend for Claim<'_> {
                 .driver
                 .backup(&self.target(desired), Some(partial), rules, context)
         };
-        let added = self.charging(desired, || backups::add(&directory, file, write));
-        let added = added.map_err(|it| file_failure(&directory, &it))??;
-        self.share(desired).map(|()| added)
+        let add =
+            || backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it))?;
+        self.writing(desired, Depth::Metadata, add, |(_, report)| {
+            is_complete(report)
+        })
     }
 
     fn back_up_volumes(
@@ -234,10 +271,8 @@ impl Backend for Claim<'_> {
         context: &dyn Context,
     ) -> Result<BackupReport, Failure> {
         let driver = &self.broker.driver;
-        let report = self.charging(desired, || {
-            driver.backup(&self.target(desired), None, rules, context)
-        })?;
-        self.share(desired).map(|()| report)
+        let back_up = || driver.backup(&self.target(desired), None, rules, context);
+        self.writing(desired, Depth::Metadata, back_up, is_complete)
     }
 
     fn change_volumes(
@@ -247,11 +282,23 @@ impl Backend for Claim<'_> {
         context: &dyn Context,
     ) -> Result<Vec<String>, Failure> {
         let driver = &self.broker.driver;
-        let result = self.charging(desired, || {
-            driver.change_volumes(&self.target(desired), change, context)
-        });
-        // A restore that fails may have added an undo point too.
-        self.share(desired).and(result)
+        let depth = match change.request {
+            VolumeRequest::Restore { .. } => Depth::AllData,
+            _ => Depth::Metadata,
+        };
+        let change = || driver.change_volumes(&self.target(desired), change, context);
+        self.writing(desired, depth, change, |_| true)
+    }
+
+    fn back_up_superseded(
+        &self,
+        desired: &Desired<'_>,
+        request: &SupersededBackup<'_>,
+        context: &dyn Context,
+    ) -> Result<Vec<String>, Failure> {
+        let driver = &self.broker.driver;
+        let back_up = || driver.back_up_superseded(&self.target(desired), request, context);
+        self.writing(desired, Depth::Metadata, back_up, |_| true)
     }
 
     fn rescue_volumes(
@@ -261,15 +308,17 @@ impl Backend for Claim<'_> {
         claims: &[String],
         context: &dyn Context,
     ) -> Result<(), Failure> {
-        self.broker
-            .driver
-            .rescue_volumes(&self.target(desired), node, claims, context)
+        let driver = &self.broker.driver;
+        self.reading(desired, Depth::AllData, || {
+            driver.rescue_volumes(&self.target(desired), node, claims, context)
+        })
     }
 
     fn delete_backup(&self, cluster: &str, file: &str, permit: &Permit) -> Result<(), Failure> {
         let file = backups::path(&self.broker.config.backups, cluster, file);
-        Deletion::decide(Asset::BackupFile, file.display(), permit.backup_reason())
-            .and_then(|deletion| deletion.remove_file(&file))
+        let delete =
+            || Deletion::decide(Asset::BackupFile, &file, permit.backup_reason())?.remove_file();
+        replication::with_directory(self.broker, cluster, Depth::None, delete)
             .map_err(|it| file_failure(&file, &it))
     }
 
@@ -287,13 +336,15 @@ impl Backend for Claim<'_> {
         );
         target.backup = backups::newest(&directory);
         self.broker.driver.purge(&target)?;
-        Deletion::decide(
-            Asset::Repository,
-            directory.display(),
-            permit.backup_reason(),
-        )
-        .and_then(|deletion| deletion.remove_directory(&directory))
-        .map_err(|it| file_failure(&directory, &it))?;
+        let lock = self
+            .broker
+            .replicas
+            .lock(&self.broker.config.backups.directory, &cluster.name);
+        self.broker
+            .runtime
+            .block_on(lock)
+            .purge(permit.backup_reason())
+            .map_err(|it| file_failure(&directory, &it))?;
         self.write(async |transaction| {
             // A new cluster may have taken its ID meanwhile.
             let current: Option<Cluster> = transaction.get(&keys::cluster(&cluster.name)).await?;
@@ -307,13 +358,40 @@ impl Backend for Claim<'_> {
 }
 
 impl Claim<'_> {
-    /// Runs an attempt that writes to the cluster's directory, and charges the tenant for what that holds, whatever the result. The
-    /// measurement before it finds what an attempt has left whose broker was killed.
-    fn charging<T>(&self, desired: &Desired<'_>, attempt: impl FnOnce() -> T) -> T {
-        self.measure_backups(&desired.cluster.name);
-        let result = attempt();
-        self.measure_backups(&desired.cluster.name);
-        result
+    /// Runs an attempt that needs the cluster's backups, once they are repaired to this depth.
+    fn reading<T>(&self, desired: &Desired<'_>, depth: Depth, attempt: impl FnOnce() -> T) -> T {
+        replication::with_directory(self.broker, &desired.cluster.name, depth, attempt)
+    }
+
+    /// Runs an attempt that writes to the cluster's directory. Whatever the result, it charges the tenant for what that holds, and
+    /// replicates it. The measurement before it finds what an attempt has left whose broker was killed.
+    ///
+    /// If this broker has too little room and another has more, the attempt counts as cancelled, and that one repeats it.
+    fn writing<T>(
+        &self,
+        desired: &Desired<'_>,
+        depth: Depth,
+        attempt: impl FnOnce() -> Result<T, Failure>,
+        is_complete: impl FnOnce(&T) -> bool,
+    ) -> Result<T, Failure> {
+        let (broker, cluster) = (self.broker, desired.cluster);
+        // With less than a quarter of their size left, a tenant's backups start to lose their history.
+        if replication::has_handed_over(broker, cluster.volumes.measured_bytes / 4) {
+            return Err(super::cancelled());
+        }
+        let result = self.reading(desired, depth, || {
+            self.measure_backups(&cluster.name);
+            attempt()
+        });
+        self.measure_backups(&cluster.name);
+        // A restore that fails may have added an undo point too. Afterwards the brokers hold the same data, so their room compares.
+        let shared = self.share(desired);
+        let has_failed = !result.as_ref().is_ok_and(is_complete) && !self.job.is_cancelled();
+        let most_bytes = broker.config.total_backup_quota_of(&cluster.tenant);
+        if has_failed && replication::has_handed_over(broker, most_bytes) {
+            return Err(super::cancelled());
+        }
+        shared.and(result)
     }
 
     fn measure_backups(&self, name: &str) {
@@ -411,6 +489,10 @@ fn in_parallel<T: Send>(count: usize, call: &(dyn Fn(usize) -> T + Sync)) -> Vec
             .collect()
     });
     results.into_values().collect()
+}
+
+fn is_complete(report: &BackupReport) -> bool {
+    report.volumes.iter().all(|it| it.failure.is_none())
 }
 
 fn file_failure(path: &Path, error: &io::Error) -> Failure {

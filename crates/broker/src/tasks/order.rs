@@ -3,10 +3,11 @@
 use super::session::Session;
 use super::{attempt, backup, cancelled, converge, hosts, volumes};
 use crate::decisions::gate::{self, Asset};
-use crate::decisions::schedule::{self, Task};
+use crate::decisions::schedule::{self, NextTry, Task};
+use crate::decisions::unsaved;
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Drift, OperationKind, Phase, SlotState, Subject};
+use crate::model::record::{Cluster, Drift, OperationKind, Phase, SkipBackup, SlotState, Subject};
 use crate::model::situation::Situation;
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
@@ -41,12 +42,14 @@ pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
 }
 
 fn record_failure(cluster: &mut Cluster, failure: &Failure, at: &Situation<'_>) {
-    let config = &at.config.operations;
-    let retry_in = match cluster.phase {
-        // The cluster is half destroyed: there is no way back.
-        Phase::Deleting => Some(schedule::backoff(cluster.operation.failures + 1, config)),
-        _ if cluster.operation.cancelled_by.is_some() => None,
-        _ => schedule::retry_in(&cluster.operation, failure, config),
+    cluster.operation.note_lock(failure, at.now);
+    let retry_in = match schedule::next_try(cluster, failure, at) {
+        NextTry::Wait(delay) => {
+            (cluster.operation.not_before, cluster.progress) = (clock::after(at.now, delay), None);
+            return;
+        }
+        NextTry::Retry(delay) => Some(delay),
+        NextTry::GiveUp => None,
     };
     cluster.operation.fail(failure.clone(), retry_in, at.now);
     cluster.operation.failed_step = cluster.progress.take();
@@ -120,10 +123,23 @@ fn update(session: &Session<'_>) -> Result<(), Failure> {
 
 fn delete(session: &Session<'_>) -> Result<(), Failure> {
     let retention = session.at().config.backups.undelete_within;
-    if session.cluster().phase == Phase::Running && !retention.is_zero() {
-        backup::take(session, "Taking the final backup")?;
+    let cluster = session.cluster();
+    let skip_backup = cluster.operation.skip_backup;
+    let is_running = cluster.phase == Phase::Running;
+    match skip_backup {
+        _ if !is_running || retention.is_zero() => {}
+        Some(choice) => save_volumes(session, choice)?,
+        None => drop(backup::take(session, "Taking the final backup")?),
     }
-    session.update(|it| it.phase = Phase::Deleting)?;
+    session.update(|it| {
+        it.phase = Phase::Deleting;
+        // The tenant's own delete gives up what cannot be backed up.
+        if is_running && skip_backup != Some(SkipBackup::KeepHosts) {
+            it.kept_hosts
+                .iter_mut()
+                .for_each(|it| it.is_given_up = true);
+        }
+    })?;
     tear_down(session)?;
     let purge_at = clock::after(session.at().now, retention);
     let deleted = session.update(|cluster| {
@@ -136,6 +152,44 @@ fn delete(session: &Session<'_>) -> Result<(), Failure> {
         cluster.attempts.clear();
     });
     deleted.map(drop)
+}
+
+/// Stops the pods and takes a last restore point, for which no master is needed. Marks the hosts whose data it lacks.
+fn save_volumes(session: &Session<'_>, choice: SkipBackup) -> Result<(), Failure> {
+    // Without a backup file, no restore point can be restored.
+    let point = match session.cluster().backups.is_empty() {
+        true => None,
+        false => Some(backup::add_point(
+            session,
+            "Taking the final restore point",
+            |_| (),
+        )),
+    };
+    let check = session.check()?;
+    let saved = point.as_ref().and_then(|it| it.as_ref().ok());
+    let mut outcome = session.cluster();
+    unsaved::spare_hosts(&mut outcome, saved, &check);
+    let may_retry = choice == SkipBackup::KeepHosts
+        && outcome.slots.iter().any(|it| it.awaits_consent)
+        && outcome.operation.failures + 1 < session.at().config.operations.attempts;
+    match &point {
+        Some(Err(failure))
+            if failure.kind == FailureKind::Cancelled
+                || (may_retry
+                    && failure.is_transient()
+                    && failure.kind != FailureKind::Unreachable) =>
+        {
+            Err(failure.clone())
+        }
+        _ => session
+            .update(|it| {
+                if choice == SkipBackup::KeepHosts {
+                    unsaved::spare_hosts(it, saved, &check);
+                }
+                it.phase = Phase::Deleting;
+            })
+            .map(drop),
+    }
 }
 
 /// Removes the cluster from the route registry and from its hosts, and releases them.

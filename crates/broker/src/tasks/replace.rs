@@ -2,7 +2,7 @@
 
 use super::session::Session;
 use super::{converge, rescue};
-use crate::decisions::limits;
+use crate::decisions::{control_plane, limits};
 use crate::driver::Report;
 use crate::model::failure::{Failure, FailureKind};
 
@@ -10,7 +10,13 @@ const OUTAGE: &str = "hosts of several clusters failed together, so they are not
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let report = session.check()?;
-    let rescues = converge::review_of(session, &report).rescues(&session.cluster());
+    let cluster = session.cluster();
+    if cluster.is_restoring_control_plane()
+        || control_plane::recovery(&cluster, &session.at()).is_some()
+    {
+        return converge::reconcile(session, "Replacing the lost masters");
+    }
+    let rescues = converge::review_of(session, &report).rescues(&cluster);
     // A rescue that fails must not keep the cluster from getting its spare.
     let mut rescued = Ok(());
     for (node, claims) in &rescues {

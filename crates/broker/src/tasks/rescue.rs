@@ -33,7 +33,7 @@ impl Context for RescueCall<'_> {
             let slot = cluster.slot(node).ok_or(Refusal::Unknown);
             slot.and_then(|slot| gate::decide(cluster, Asset::RecentWrites(slot, facts), &at))
                 .map_err(|refusal| refusal.of(node))?;
-            health::record_rollbacks(cluster, node, facts);
+            health::record_superseded(cluster, node, facts.rollbacks.keys());
             Ok(())
         });
         recorded.map(drop)

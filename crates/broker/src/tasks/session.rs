@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use config::broker::Release;
 
 use super::{Backend, Desired, attempt, cancelled};
+use crate::decisions::control_plane::Recovery;
 use crate::decisions::gate::{self, Asset, Refusal};
 use crate::decisions::health;
 use crate::decisions::schedule::Lane;
-use crate::driver::{self, Context, NodeFacts, Report};
+use crate::driver::{self, BackupRepair, Context, NodeFacts, Report};
 use crate::hosts::provider::Resize;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Cluster, OperationKind, Shape, Slot, SlotState, Stage};
@@ -31,6 +32,8 @@ pub(super) struct Call<'a> {
     /// The release that it installs; `None` if it installs nothing.
     pub(super) installs: Option<&'a Release>,
     pub(super) may_disrupt: bool,
+    /// The restore of the control plane that its approval begins.
+    pub(super) recovery: Option<&'a Recovery>,
     /// Starts every progress report.
     pub(super) title: &'a str,
 }
@@ -111,6 +114,7 @@ impl<'a> Session<'a> {
             session: self,
             installs: None,
             may_disrupt: false,
+            recovery: None,
             title,
         }
     }
@@ -168,6 +172,9 @@ impl Context for Call<'_> {
         };
         // Kubernetes cannot be downgraded, so every later attempt must use this release.
         let recorded = self.session.update(|it| {
+            if let Some(recovery) = self.recovery {
+                recovery.begin(it);
+            }
             (it.is_installed, it.is_settled) = (true, false);
             it.has_broker_login = it.wants_broker_login(release);
             it.release = release.clone();
@@ -228,6 +235,11 @@ impl Context for Call<'_> {
             id: host.id.clone(),
             size: self.session.shape.size_of(role),
         })
+    }
+
+    fn backup_repair(&self) -> Option<BackupRepair> {
+        let session = self.session;
+        session.backend.backup_repair(&session.cluster().name)
     }
 
     fn cancelled(&self) -> &Arc<AtomicBool> {

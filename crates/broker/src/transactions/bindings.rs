@@ -11,7 +11,7 @@ use crate::model::random;
 use crate::model::record::{Binding, Operation, OperationKind, Phase};
 use crate::model::rejection::Rejection;
 use crate::shared::Broker;
-use crate::storage::database::{Transaction, keys};
+use crate::storage::database::{DatabaseError, Transaction, keys};
 
 /// Bindings of one cluster. They are deleted with it, in one transaction.
 const MAX_BINDINGS: usize = 100;
@@ -202,4 +202,16 @@ pub(crate) async fn wait(
         }
         sleep(POLL).await;
     }
+}
+
+/// The credentials' names of a cluster's bindings that are not being deleted. A restore of a running cluster deletes the others.
+pub(crate) async fn valid_credentials(
+    transaction: &mut Transaction<'_>,
+    cluster: &str,
+) -> Result<Vec<String>, DatabaseError> {
+    let bindings: Vec<Binding> = transaction.all(&keys::binding(cluster, "")).await?;
+    let bound = bindings
+        .into_iter()
+        .filter(|it| it.operation.kind == OperationKind::Bind);
+    Ok(bound.map(|it| it.credential).collect())
 }

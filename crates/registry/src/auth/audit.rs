@@ -386,6 +386,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test created it")]
     async fn what_cannot_be_written_is_counted_and_stops_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let inner = folder.path().join("logs");

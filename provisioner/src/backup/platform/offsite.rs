@@ -304,7 +304,7 @@ impl Repository {
             let store = self.0.generation(number);
             let location = store.location();
             store
-                .destroy(&Deletion::decide(
+                .destroy(Deletion::decide(
                     Asset::Repository,
                     &location,
                     Reason::Expired(Expiry::Retention),

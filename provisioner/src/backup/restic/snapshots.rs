@@ -11,7 +11,7 @@ use deletion::Deletion;
 use serde::Deserialize;
 
 use super::{NO_REPOSITORY, Restic, output, summary};
-use crate::backup::store::{DataPart, SnapshotStore, Stored};
+use crate::backup::store::{DataPart, SnapshotStore, Stored, snapshots_name};
 use crate::host::remote::Pipe;
 
 /// The one file of a snapshot: a tar archive, or a stream of `btrfs send`.
@@ -19,6 +19,8 @@ const ARCHIVE: &str = "/volume.tar";
 const STREAM: &str = "/volume.btrfs";
 /// `restic prune` reports the number of snapshots in its fourth line, and writes fifteen before it deletes anything.
 const MAX_LINES_BEFORE_COUNT: usize = 8;
+/// The IDs on one command line. They take 1.1 MiB of the 2 MiB that Linux usually allows.
+const MAX_IDS: usize = 16_000;
 /// The time between a bucket's failed check and the one that confirms it.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
@@ -36,6 +38,9 @@ impl SnapshotStore for Restic {
     }
 
     fn wait_for_recovery(&self) {
+        if self.s3.is_none() {
+            self.cancel.repair_backups();
+        }
         let start = Instant::now();
         while self.s3.is_some() && start.elapsed() < RECOVERY_TIME && !self.cancel.is_cancelled() {
             thread::sleep(Duration::from_millis(100));
@@ -73,12 +78,15 @@ impl SnapshotStore for Restic {
         struct Stats {
             total_size: u64,
         }
-        if snapshots.is_empty() {
-            return Ok(0);
-        }
-        let mut arguments = vec!["stats", "--no-lock", "--json", "--mode=raw-data"];
-        arguments.extend(snapshots.iter().map(|id| short(id)));
-        Ok(summary::<Stats>(&self.run(&arguments)?)?.total_size)
+        let stats = |arguments: &[&str]| Ok(summary::<Stats>(&self.run(arguments)?)?.total_size);
+        let command = ["stats", "--no-lock", "--json", "--mode=raw-data"];
+        let lines = command_lines(&command, snapshots.iter().copied());
+        let sum = lines.iter().map(|line| stats(line)).sum::<Result<u64>>()?;
+        // Each command counts the data that its snapshots share with those of another.
+        Ok(match lines.len() {
+            0 | 1 => sum,
+            _ => sum.min(stats(&command)?),
+        })
     }
 
     fn pack_bytes(&self) -> Option<u64> {
@@ -127,15 +135,34 @@ impl SnapshotStore for Restic {
         pipe.finish(result)
     }
 
+    fn prune(
+        &self,
+        obsolete: &BTreeSet<String>,
+        remaining: usize,
+        deletion: Deletion,
+    ) -> Result<()> {
+        deletion.consume(snapshots_name(obsolete, &self.location()))?;
+        self.forget_and_prune(obsolete, remaining)
+    }
+
+    fn destroy(&self, deletion: Deletion) -> Result<()> {
+        if self.s3.is_none() {
+            return Ok(deletion.remove_directory()?);
+        }
+        deletion.consume(self.location())?;
+        self.snapshots()?
+            .map_or(Ok(()), |all| self.forget_and_prune(&all, 0))
+    }
+}
+
+impl Restic {
     /// `restic prune` deletes the data of every snapshot that its own listing lacks (restic/restic#1688), and has no option against
     /// that. It is therefore held at the line with its count, and killed if that is wrong.
-    fn prune(&self, obsolete: &BTreeSet<String>, remaining: usize, _: &Deletion) -> Result<()> {
+    fn forget_and_prune(&self, obsolete: &BTreeSet<String>, remaining: usize) -> Result<()> {
         // This removes only stale locks, as a killed run leaves them.
         self.run(&["unlock"])?;
-        if !obsolete.is_empty() {
-            let mut arguments = vec!["forget"];
-            arguments.extend(obsolete.iter().map(|id| short(id)));
-            self.run(&arguments)?;
+        for line in command_lines(&["forget"], obsolete.iter().map(String::as_str)) {
+            self.run(&line)?;
         }
         let command = self.command(self.program(), &["--quiet=false", "prune"])?;
         let mut pipe = Pipe::start_in_lockstep(command, &self.cancel)?;
@@ -146,14 +173,6 @@ impl SnapshotStore for Restic {
             .and_then(|()| Ok(io::copy(&mut report, &mut io::sink())?))
             .and_then(|_| output(&mut pipe).map(drop));
         pipe.finish(result)
-    }
-
-    fn destroy(&self, deletion: &Deletion) -> Result<()> {
-        if self.s3.is_none() {
-            return Ok(deletion.remove_directory(self.path())?);
-        }
-        self.snapshots()?
-            .map_or(Ok(()), |all| self.prune(&all, 0, deletion))
     }
 }
 
@@ -178,14 +197,28 @@ fn file(is_stream: bool) -> &'static str {
     if is_stream { STREAM } else { ARCHIVE }
 }
 
-/// A unique prefix of an ID. The IDs of 500 volumes' snapshots then fit on a command line.
-fn short(snapshot: &str) -> &str {
-    snapshot.get(..12).unwrap_or(snapshot)
+/// The commands that together name these snapshots. The IDs are whole, because restic searches all snapshots for each prefix.
+fn command_lines<'a>(command: &[&'a str], ids: impl Iterator<Item = &'a str>) -> Vec<Vec<&'a str>> {
+    let ids = Vec::from_iter(ids);
+    let lines = ids.chunks(MAX_IDS).map(|some| [command, some].concat());
+    lines.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_snapshots_of_a_thousand_claims_fit_on_their_command_lines() {
+        let ids = Vec::from_iter((0..120_000).map(|number| format!("{number:064}")));
+        let lines = command_lines(&["forget"], ids.iter().map(String::as_str));
+        assert!(lines.iter().flat_map(|line| &line[1..]).eq(&ids));
+        for line in lines {
+            let status = std::process::Command::new("true").args(line).status();
+            assert!(status.unwrap().success());
+        }
+        assert!(command_lines(&["stats"], [].into_iter()).is_empty());
+    }
 
     #[test]
     fn a_prune_continues_only_after_it_has_reported_the_expected_snapshots() {

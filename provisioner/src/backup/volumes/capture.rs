@@ -28,7 +28,7 @@ pub(super) struct Reader<'a> {
     /// Whether a file system that fails its check is stored. It would otherwise push the intact backups out.
     pub accepts_damage: bool,
     /// The directory of a local repository.
-    directory: Option<&'a Path>,
+    pub directory: Option<&'a Path>,
     /// The bytes that workers may still send.
     pub budget: u64,
     /// What one pass may read.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::destination;
 use crate::backup::store::CheckSchedule;
-use crate::model::catalog::Entry;
+use crate::model::catalog::Content;
 
 /// The state of a repository's checks. If its file is lost, the checks only start again.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,8 +35,14 @@ pub(super) struct Condition {
 
 impl Condition {
     pub(super) fn read(directory: &Path, repository: &str) -> Self {
-        let bytes = fs::read(file(directory, repository)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        let file = file(directory, repository);
+        let condition = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        condition.unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(file = %file.display(), %error, "cannot read the state of a repository, so its checks start again");
+            }
+            Self::default()
+        })
     }
 
     pub(super) fn save(&self, directory: &Path, repository: &str) -> Result<()> {
@@ -44,8 +51,9 @@ impl Condition {
         })
     }
 
-    pub(super) fn is_unreadable(&self, entry: &Entry) -> bool {
-        entry.snapshots().any(|id| self.unreadable.contains(id))
+    pub(super) fn is_unreadable(&self, content: &dyn Content) -> bool {
+        let mut ids = content.parts().into_iter().map(|(id, _)| id);
+        ids.any(|id| self.unreadable.contains(id))
     }
 }
 

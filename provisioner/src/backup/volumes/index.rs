@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
@@ -11,9 +10,12 @@ use anyhow::{Context as _, Result};
 use daemon::timestamp::{from_unix_seconds, rfc3339};
 use deletion::{Asset, Deletion, Expiry, Reason};
 
-use super::retention::{self, Label, MinimumCounts, Record, Retention};
+use super::holdings::{EntryOrigin, NewestEntries, SnapshotTable};
+use super::record::{self, Header, Record};
+use super::retention::{self, Label, MinimumCounts, Retention};
 use crate::backup::destination;
-use crate::model::catalog::{Catalog, parse_time};
+use crate::host::wait::Wait;
+use crate::model::catalog::Catalog;
 
 /// Exists during a backup. An interrupted one leaves data that belongs to no snapshot.
 const UNFINISHED: &str = "unfinished";
@@ -31,14 +33,33 @@ pub(super) struct Index {
     pub damaged_records: Vec<String>,
     pub counts: MinimumCounts,
     /// Newest first.
-    pub records: Vec<Record>,
+    pub records: Vec<Header>,
+    pub snapshots: SnapshotTable,
+    pub newest: NewestEntries,
     pub was_interrupted: bool,
     /// The record of a backup that is not written yet. It is deleted on drop, so that it makes no delivered backup expire.
     pending: Option<PathBuf>,
     _lock: File,
 }
 
+/// Another run has locked the directory.
+#[derive(Debug, thiserror::Error)]
+#[error("another backup is running: try again when it is done")]
+pub(super) struct DirectoryBusy;
+
 impl Index {
+    /// Opens it when no other run has it, as long as `wait` lasts.
+    pub(super) fn open_in_turn(directory: &Path, wait: Wait<'_>) -> Result<Self> {
+        let mut opened = Err(DirectoryBusy.into());
+        wait.until(|| {
+            opened = Self::open(directory, false);
+            Ok(!opened
+                .as_ref()
+                .is_err_and(anyhow::Error::is::<DirectoryBusy>))
+        })?;
+        opened
+    }
+
     /// `waits`: whether to wait for another backup to finish.
     pub(super) fn open(directory: &Path, waits: bool) -> Result<Self> {
         let path = directory.join("backups");
@@ -49,41 +70,60 @@ impl Index {
         let lock = File::create(path.join("lock"))?;
         match waits {
             true => lock.lock()?,
-            false => lock
-                .try_lock()
-                .ok()
-                .context("another backup is running: try again when it is done")?,
+            false => lock.try_lock().ok().context(DirectoryBusy)?,
         }
-        let records: Vec<Record> = records(directory)?.collect::<Result<_>>()?;
-        let mut damaged = BTreeSet::from_iter(record_files(directory)?);
-        for record in &records {
-            damaged.remove(&record.file);
-        }
-        let names = damaged.iter().filter_map(|file| file.file_name());
         let was_interrupted = fs::exists(path.join(UNFINISHED))?;
-        Ok(Self {
-            records,
+        let mut index = Self {
             directory: directory.to_owned(),
-            damaged_records: names.map(|name| name.display().to_string()).collect(),
-            counts: MinimumCounts::default(),
             path,
+            damaged_records: Vec::new(),
+            counts: MinimumCounts::default(),
+            records: Vec::new(),
+            snapshots: SnapshotTable::default(),
+            newest: NewestEntries::default(),
             was_interrupted,
             pending: None,
             _lock: lock,
-        })
+        };
+        index.read()?;
+        Ok(index)
+    }
+
+    fn read(&mut self) -> Result<()> {
+        self.damaged_records.clear();
+        self.records.clear();
+        (self.snapshots, self.newest) = Default::default();
+        for file in record::files(&self.directory)? {
+            match record::read(&file)? {
+                Some(record) => self.remember(record),
+                None => self
+                    .damaged_records
+                    .extend(file.file_name().map(|name| name.display().to_string())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a record the newest.
+    fn remember(&mut self, mut record: Record) {
+        record.needs = self.snapshots.add(record.contents());
+        let (header, entries) = record.split();
+        let origin = EntryOrigin {
+            identity: header.identity(),
+            is_complete: header.is_complete(),
+            file: header.file.clone(),
+        };
+        self.newest.add(entries, &origin);
+        self.records.insert(0, header);
     }
 
     /// Deletes the records that have expired.
     pub(super) fn expire(&mut self, now: u64) -> Result<()> {
         let may_exist =
             |name: &Path| fs::exists(self.directory.with_file_name(name)).unwrap_or(true);
-        for position in retention::expired(&self.records, self.counts, now, may_exist)
-            .into_iter()
-            .rev()
-        {
-            self.remove(position, Reason::Expired(Expiry::Retention))?;
-        }
-        Ok(())
+        let expired = retention::expired(&self.records, self.counts, now, may_exist);
+        self.remove(&expired, |_| Reason::Expired(Expiry::Retention))
+            .map(drop)
     }
 
     /// The retention of the next restore point.
@@ -91,17 +131,30 @@ impl Index {
         retention::of_next_point(&self.records, self.counts)
     }
 
-    pub(super) fn remove(&mut self, position: usize, reason: Reason) -> Result<Record> {
-        let record = &self.records[position];
-        let asset = match (&record.label, &record.retention) {
-            (Some(Label::Undo), _) => Asset::UndoPoint,
-            (_, Retention::Manual) => Asset::NamedPoint,
-            _ => Asset::RestorePoint,
-        };
-        Deletion::decide(asset, record.file.display(), reason)?.remove_file(&record.file)?;
-        // After a power cut, the record must not return without its snapshots.
-        File::open(&self.path)?.sync_all()?;
-        Ok(self.records.remove(position))
+    /// Deletes the records at these positions, oldest first.
+    pub(super) fn remove(
+        &mut self,
+        positions: &[usize],
+        reason: impl Fn(&Header) -> Reason,
+    ) -> Result<Vec<Header>> {
+        let mut removed = Vec::new();
+        for &position in BTreeSet::from_iter(positions).into_iter().rev() {
+            let record = &self.records[position];
+            let asset = match (&record.label, &record.retention) {
+                (_, Retention::Manual) => Asset::NamedPoint,
+                (Some(Label::Undo), _) => Asset::UndoPoint,
+                _ => Asset::RestorePoint,
+            };
+            Deletion::decide(asset, &record.file, reason(record))?.remove_file()?;
+            // After a power cut, the record must not return without its snapshots.
+            File::open(&self.path)?.sync_all()?;
+            removed.push(self.records.remove(position));
+        }
+        // No backup may build on snapshots that are about to be deleted.
+        if removed.iter().any(|it| self.newest.is_from(&it.file)) {
+            self.read()?;
+        }
+        Ok(removed)
     }
 
     /// The name of the repository with this password. It is unique to these records, which decide what is deleted from it.
@@ -147,81 +200,37 @@ impl Index {
         stored_bytes: u64,
         now: u64,
     ) -> Result<()> {
-        // A damaged record's file must not be overwritten either.
-        let files = record_files(&self.directory)?;
-        let last = files.last().and_then(|file| file.file_stem()?.to_str());
-        let name = next_name(last.unwrap_or_default(), rfc3339(from_unix_seconds(now)));
-        let record = Record {
-            retention,
+        self.add_record(Record {
             label,
-            created: now,
-            catalog,
-            stored_bytes: Some(stored_bytes),
-            file: self.path.join(format!("{name}.json")),
-        };
+            ..Record::new(catalog, retention, stored_bytes, now)
+        })
+    }
+
+    /// As [`Index::add`]. It chooses the record's file.
+    pub(super) fn add_record(&mut self, mut record: Record) -> Result<()> {
+        // A damaged record's file must not be overwritten either.
+        let files = record::files(&self.directory)?;
+        let last = files.last().and_then(|file| file.file_stem()?.to_str());
+        let now = rfc3339(from_unix_seconds(record.created));
+        let name = next_name(last.unwrap_or_default(), now);
+        record.file = self.path.join(format!("{name}.json"));
         record.save()?;
         if !record.is_point() {
             self.pending = Some(record.file.clone());
         }
-        self.records.insert(0, record);
+        self.remember(record);
         Ok(())
     }
 
     /// Keeps the added record.
     pub(super) fn commit(mut self) {
+        self.keep_added();
+    }
+
+    /// The same, while the directory stays locked.
+    pub(super) fn keep_added(&mut self) {
         self.pending = None;
     }
-}
-
-impl Record {
-    pub(super) fn save(&self) -> Result<()> {
-        destination::file(&self.file, |it| {
-            Ok(it.write_all(&serde_json::to_vec_pretty(self)?)?)
-        })
-    }
-}
-
-/// A directory's records, newest first. It needs no lock.
-pub(super) fn records(directory: &Path) -> Result<impl Iterator<Item = Result<Record>> + use<>> {
-    let read = |file: PathBuf| {
-        let record = match fs::read(&file) {
-            // It has just expired.
-            Err(error) if error.kind() == ErrorKind::NotFound => return None,
-            Ok(bytes) if is_damaged(&bytes) => return None,
-            bytes => bytes.and_then(|it| Ok(serde_json::from_slice::<Record>(&it)?)),
-        };
-        let record = record.with_context(|| {
-            format!(
-                "cannot read {}: move it away, or use the provisioner that wrote it",
-                file.display()
-            )
-        });
-        Some(record.map(|mut record| {
-            if record.created == 0 {
-                let name = file
-                    .file_stem()
-                    .and_then(|name| name.to_str()?.split('_').next());
-                record.created = name.and_then(parse_time).unwrap_or_default();
-            }
-            Record { file, ..record }
-        }))
-    };
-    Ok(record_files(directory)?.into_iter().rev().filter_map(read))
-}
-
-fn record_files(directory: &Path) -> Result<Vec<PathBuf>> {
-    let mut files = match fs::read_dir(directory.join("backups")) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        entries => entries?.map(|it| Ok(it?.path())).collect::<Result<_>>()?,
-    };
-    files.retain(|it| it.extension().is_some_and(|it| it == "json"));
-    files.sort();
-    Ok(files)
-}
-
-/// A record of a newer version is still JSON.
-fn is_damaged(record: &[u8]) -> bool {
-    serde_json::from_slice::<serde::de::IgnoredAny>(record).is_err()
 }
 
 /// The name of a directory's repository with this password. It fails if the directory has never been used.
@@ -252,17 +261,61 @@ impl Drop for Index {
         if let Some(file) = self.pending.take() {
             let deletion = Deletion::decide(
                 Asset::RestorePoint,
-                file.display(),
+                file,
                 Reason::Expired(Expiry::Unreferenced),
             );
-            let _ = deletion.and_then(|it| it.remove_file(&file));
+            let _ = deletion.and_then(Deletion::remove_file);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use agent::storage::volume::Volume;
+
     use super::*;
+    use crate::model::catalog::{Entry, Link, Source};
+
+    const CLAIMS: usize = 5;
+
+    /// The record of a backup after which each claim's chain has this many links.
+    fn add_chains(index: &mut Index, length: usize) {
+        let entry = |claim| {
+            let name = format!("pvc-{claim}");
+            let volume = Volume::new(&name, "w1", 0, 1 << 24, serde_json::json!({}));
+            let link = |number| Link {
+                snapshot: format!("{claim}.{number}"),
+                ..Link::default()
+            };
+            Entry {
+                links: (0..length).map(link).collect(),
+                ..Entry::empty(Source::of(&volume), "")
+            }
+        };
+        let catalog = Catalog {
+            volumes: (0..CLAIMS).map(entry).collect(),
+            ..Catalog::default()
+        };
+        index.add(catalog, Retention::Point, None, 0, 1).unwrap();
+    }
+
+    #[test]
+    fn an_index_holds_each_snapshot_once_and_only_the_newest_chains() {
+        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let mut index = open(directory.path());
+        (1..=40).for_each(|length| add_chains(&mut index, length));
+        drop(index);
+        let mut index = open(directory.path());
+        let held = |index: &Index| [index.snapshots.count(), index.newest.link_count()];
+        assert_eq!(held(&index), [40 * CLAIMS; 2]);
+        assert_eq!(size_of_val(&index.records[0].volumes[..]), 0);
+        let oldest_two = index.records[38..].iter().map(|it| &it.needs);
+        assert_eq!(index.snapshots.union(oldest_two, 0).len(), 2 * CLAIMS);
+
+        let reason = |_: &Header| Reason::Expired(Expiry::Retention);
+        index.remove(&[0, 1], reason).unwrap();
+        assert_eq!(held(&index), [38 * CLAIMS; 2]);
+    }
 
     #[test]
     fn a_record_expires_with_its_backup_file() {
@@ -338,6 +391,23 @@ mod tests {
     }
 
     #[test]
+    fn a_run_waits_for_the_one_that_has_its_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let holder = std::sync::Mutex::new(Some(open(directory.path())));
+        let mut environment = crate::host::scripted::environment(|_, _| unreachable!());
+        // The first event reports the wait.
+        environment.events = Box::new(|_| drop(holder.lock().unwrap().take()));
+        let wait = Wait::new(
+            &environment,
+            "shop",
+            "its turn",
+            std::time::Duration::from_secs(60),
+        );
+        Index::open_in_turn(directory.path(), wait).unwrap();
+        assert!(holder.lock().unwrap().is_none());
+    }
+
+    #[test]
     fn a_damaged_record_is_left_alone_and_reported_but_a_newer_one_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         open(directory.path())
@@ -345,7 +415,7 @@ mod tests {
             .unwrap();
         let file = directory.path().join("backups/0.json");
         fs::write(&file, "").unwrap();
-        assert_eq!(records(directory.path()).unwrap().count(), 1);
+        assert_eq!(record::all::<Entry>(directory.path()).unwrap().count(), 1);
         let index = open(directory.path());
         assert!(index.records.len() == 1 && index.damaged_records == ["0.json"] && file.exists());
         drop(index);

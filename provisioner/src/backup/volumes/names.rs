@@ -7,8 +7,10 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use deletion::{Reason, Request};
 
-use super::index::{self, Index};
+use super::index::Index;
+use super::record::{self, Header, Record};
 use super::retention::{Label, Retention};
+use crate::model::catalog::parse_time;
 use crate::model::error::Error;
 
 const MAX_NAMES: usize = 20;
@@ -16,8 +18,8 @@ const MAX_NAMES: usize = 20;
 /// Checks that a name can be added. Returns `false` if an earlier attempt has added it since the time `requested`.
 pub(crate) fn is_missing(directory: &Path, name: &str, requested: u64) -> Result<bool> {
     let mut count = 0;
-    for record in index::records(directory)? {
-        let record = record?;
+    for record in record::all(directory)? {
+        let record: Header = record?;
         count += usize::from(record.name().is_some());
         if record.name() == Some(name) && record.created > requested {
             return Ok(false);
@@ -35,34 +37,34 @@ pub(crate) fn is_missing(directory: &Path, name: &str, requested: u64) -> Result
     Ok(true)
 }
 
-/// Names the newest backups of the volumes, as far as they were taken since the time `requested`.
+/// Names the newest backups of the volumes and the objects, as far as they were taken since the time `requested`.
 pub(crate) fn add(directory: &Path, name: &str, requested: u64, now: u64) -> Result<()> {
     let mut index = Index::open(directory, true)?;
     if !is_missing(directory, name, requested)? {
         return Ok(());
     }
     let newest = index.records.iter().find(|record| record.is_complete());
-    let stored_bytes = newest
-        .and_then(|record| record.stored_bytes)
-        .unwrap_or_default();
-    let mut catalog = newest
-        .map(|record| record.catalog.clone())
-        .unwrap_or_default();
-    catalog
-        .volumes
-        .retain(|entry| entry.taken_seconds() > requested);
-    if catalog.volumes.is_empty() {
+    let mut record = newest.map(Header::load).transpose()?;
+    if let Some(record) = &mut record {
+        record
+            .volumes
+            .retain(|entry| entry.taken_seconds() > requested);
+        record
+            .objects
+            .take_if(|it| it.is_inherited || parse_time(&it.taken) <= Some(requested));
+    }
+    let Some(record) = record.filter(|it| !it.volumes.is_empty()) else {
         bail!(Error::Invalid(format!(
             "no volume was backed up, so there is no restore point {name}: list the volumes"
         )));
-    }
-    index.add(
-        catalog,
-        Retention::Manual,
-        Some(Label::Named(name.to_owned())),
-        stored_bytes,
-        now,
-    )?;
+    };
+    index.add_record(Record {
+        retention: Retention::Manual,
+        label: Some(Label::Named(name.to_owned())),
+        created: now,
+        is_only_objects: false,
+        ..record
+    })?;
     index.commit();
     Ok(())
 }
@@ -80,6 +82,8 @@ pub(crate) fn delete(directory: &Path, name: &str) -> Result<()> {
         )));
     };
     index
-        .remove(position, Reason::OwnerRequest(Request::DeleteBackups))
+        .remove(&[position], |_| {
+            Reason::OwnerRequest(Request::DeleteBackups)
+        })
         .map(drop)
 }

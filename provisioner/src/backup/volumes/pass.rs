@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail};
 
 use super::capture::{Depth, Fault, Reader};
+use super::objects::{CapturedObjects, ObjectSource};
 use super::outcome::{VolumeFailure, VolumeOutcome};
 use super::quota::Limit;
+use super::record::Record;
 use super::repository::Repository;
 use super::retention::Retention;
 use super::sources;
 use crate::backup::store::DataPart;
-use crate::model::catalog::{Catalog, Entry, Source};
+use crate::model::catalog::{Catalog, Entry, Objects, Source};
 
 /// The rules of one pass.
 pub(super) struct Pass<'a> {
@@ -21,9 +23,34 @@ pub(super) struct Pass<'a> {
     pub is_only_snapshots: bool,
     /// Read back the whole chain of each volume and not only its new link, because the original is about to be deleted.
     pub verifies_chains: bool,
+    /// Leave out the volumes on these workers.
+    pub skipped_workers: BTreeSet<String>,
+    /// Where a restore point gets the cluster's objects.
+    pub objects: Option<&'a dyn ObjectSource>,
 }
 
-impl Pass<'_> {
+/// What a pass has achieved.
+pub(super) struct PassResult {
+    pub catalog: Catalog,
+    /// One for each volume, in their order.
+    pub outcomes: Vec<VolumeOutcome>,
+    /// Why it has no objects of its own moment, if it should have.
+    pub objects_failure: Option<VolumeFailure>,
+}
+
+impl<'a> Pass<'a> {
+    /// An ordinary pass over all volumes, without the objects.
+    pub(super) fn new(reader: Reader<'a>, limit: Limit) -> Self {
+        Self {
+            reader,
+            limit,
+            is_only_snapshots: false,
+            verifies_chains: false,
+            skipped_workers: BTreeSet::new(),
+            objects: None,
+        }
+    }
+
     /// Backs up each group of volumes, and adds a record of them all. It fails for a volume only if that `is_required`.
     pub(super) fn run(
         &mut self,
@@ -31,7 +58,7 @@ impl Pass<'_> {
         retention: Retention,
         repository: &mut Repository,
         is_required: impl Fn(&Source) -> bool,
-    ) -> Result<(Catalog, Vec<VolumeOutcome>)> {
+    ) -> Result<PassResult> {
         let limit = self.limit;
         let workers = BTreeSet::from_iter(sources.iter().map(|it| &it.node));
         let inventories = BTreeMap::from_iter(
@@ -44,6 +71,11 @@ impl Pass<'_> {
         } else {
             Depth::Anchor
         };
+        // An anchor also has the changes that the fingerprint leaves out.
+        let captured = self.objects.map(|source| {
+            let now = || self.reader.workers.now();
+            CapturedObjects::new(source, repository, depth == Depth::Any, now)
+        });
         let (mut new, mut results) = (Vec::<Entry>::new(), BTreeMap::new());
         let current = |new: &[Entry], repository: &Repository| {
             let entry = |source: &Source| {
@@ -66,15 +98,20 @@ impl Pass<'_> {
         };
         let mut frequent = BTreeSet::new();
         for group in sources::groups(sources, &inventories, |it| repository.previous(it)) {
-            if group.iter().all(|it| has_snapshots(it, repository)) {
+            if self.skipped_workers.contains(&group[0].node) {
+                continue;
+            } else if group.iter().all(|it| has_snapshots(it, repository)) {
                 frequent.extend(group.iter().map(|it| it.location.volume.clone()));
             } else if self.is_only_snapshots {
                 continue;
             }
             let fits = |entries: &[Entry], repository: &Repository| {
                 Ok(repository.stored <= limit.bytes
-                    || repository
-                        .can_hold(&current(&[&new, entries].concat(), repository), limit.bytes)?)
+                    || repository.can_hold(
+                        &current(&[&new, entries].concat(), repository),
+                        None,
+                        limit.bytes,
+                    )?)
             };
             let result = self.back_up(&group, depth, repository, fits);
             self.reader.workers.check_cancellation()?;
@@ -96,25 +133,38 @@ impl Pass<'_> {
             ..repository.identity.clone()
         };
         let is_point = matches!(retention, Retention::Point | Retention::Anchor);
+        let stored = captured.map(|it| it?.store(self, &catalog.volumes, repository));
+        let (objects, objects_failure) = match stored.transpose() {
+            Ok(objects) => (objects, None),
+            Err(failure) => {
+                self.reader.workers.check_cancellation()?;
+                (None, Some(failure))
+            }
+        };
         // Without a new backup, the old ones stay.
-        let needs_room = repository.stored > limit.with_history && !new.is_empty();
-        if !new.is_empty() && (is_point || needs_room) {
+        let has_news = !new.is_empty() || objects.is_some();
+        let needs_room = repository.stored > limit.with_history && has_news;
+        if has_news && (is_point || needs_room) {
             // Unlike a backup file's record, a point holds the new data at once.
             let retention = if is_point {
                 retention.clone()
             } else {
                 Retention::Point
             };
-            repository.index.add(
-                catalog.clone(),
-                retention,
-                None,
-                repository.stored,
-                self.reader.workers.now(),
-            )?;
+            // The last objects must outlast any time without a master.
+            let inherited = repository.previous_objects().map(|previous| Objects {
+                is_inherited: true,
+                ..previous.clone()
+            });
+            let now = self.reader.workers.now();
+            repository.index.add_record(Record {
+                objects: objects.or(inherited),
+                is_only_objects: new.is_empty(),
+                ..Record::new(catalog.clone(), retention, repository.stored, now)
+            })?;
         }
         if needs_room {
-            repository.make_room(limit.with_history)?;
+            repository.make_room(limit.with_history, new.is_empty())?;
         } else if repository.stored > limit.bytes && repository.has_leftovers {
             repository.prune()?;
         }
@@ -136,7 +186,11 @@ impl Pass<'_> {
             )
         };
         let outcomes = sources.iter().map(outcome).collect();
-        Ok((catalog, outcomes))
+        Ok(PassResult {
+            catalog,
+            outcomes,
+            objects_failure,
+        })
     }
 
     /// Stores and verifies one group. `fits` says whether the repository can hold its entries.

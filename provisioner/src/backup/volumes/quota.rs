@@ -86,7 +86,7 @@ pub(super) fn check_free_space(directory: &Path) -> Result<()> {
 
 fn disk(directory: &Path) -> Result<(u64, u64)> {
     let disk = nix::sys::statvfs::statvfs(directory)?;
-    let reserve = (disk.blocks() * disk.fragment_size() / 10).clamp(1 << 30, 10 << 30);
+    let reserve = broker::storage::disk::reserve_bytes(disk.blocks() * disk.fragment_size());
     Ok((disk.blocks_available() * disk.fragment_size(), reserve))
 }
 

@@ -11,9 +11,10 @@ use deletion::{Asset, Deletion, Expiry, Reason};
 
 use super::condition::Condition;
 use super::index::Index;
-use super::retention::{DAY_SECONDS, Record, Retention};
+use super::record::Header;
+use super::retention::{DAY_SECONDS, Retention};
 use crate::backup::store::{self, DataPart, Diagnosis, SnapshotStore};
-use crate::model::catalog::{Catalog, Entry, Source};
+use crate::model::catalog::{Catalog, Content, Entry, Objects, Source};
 
 /// One part of the data is read in each interval: all of a local repository in a day, and of a bucket, which bills for it, in a week.
 const CHECK_INTERVAL_SECONDS: u64 = DAY_SECONDS / 4;
@@ -75,12 +76,12 @@ impl Repository {
         let records = index
             .records
             .iter()
-            .filter(|record| is_of(&identity, record));
+            .filter(|record| record.is_of(&identity));
         let known = records.clone().find_map(|record| record.stored_bytes);
         let in_use = BTreeSet::from_iter(
             records
-                .flat_map(|record| &record.catalog.volumes)
-                .map(|entry| entry.generation),
+                .flat_map(|record| &record.needs.generations)
+                .copied(),
         );
         condition.generation = in_use.iter().copied().fold(condition.generation, u32::max);
         for earlier in in_use.range(..condition.generation) {
@@ -144,18 +145,28 @@ impl Repository {
     }
 
     /// Its records, newest first.
-    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+    pub(super) fn records(&self) -> impl Iterator<Item = &Header> {
         self.index
             .records
             .iter()
-            .filter(|record| is_of(&self.identity, record))
+            .filter(|record| record.is_of(&self.identity))
     }
 
     /// A volume's newest backup, other than an undo point.
     pub(super) fn previous(&self, source: &Source) -> Option<&Entry> {
-        self.records()
-            .filter(|record| record.is_complete())
-            .find_map(|record| record.catalog.entry(source))
+        self.index.newest.find(source, |origin| {
+            origin.is_complete && origin.identity == self.identity
+        })
+    }
+
+    /// The newest record that has all volumes.
+    pub(super) fn newest_complete(&self) -> Option<&Header> {
+        self.records().find(|record| record.is_complete())
+    }
+
+    /// The objects of the newest restore point, unless a backup file has followed it.
+    pub(super) fn previous_objects(&self) -> Option<&Objects> {
+        self.newest_complete()?.objects.as_ref()
     }
 
     /// The backup on which a volume's next one can build.
@@ -166,16 +177,17 @@ impl Repository {
             .find(|entry| entry.source.location == source.location);
         unrecorded
             .or_else(|| {
-                self.records()
-                    .find_map(|record| record.catalog.entry(source))
+                self.index
+                    .newest
+                    .find(source, |origin| origin.identity == self.identity)
             })
             .filter(|entry| entry.generation == self.generation())
     }
 
     /// Reads a snapshot back, unless that was just done.
-    pub(super) fn verify_part(&mut self, entry: &Entry, part: (&str, &str)) -> Result<()> {
+    pub(super) fn verify_part(&mut self, content: &dyn Content, part: (&str, &str)) -> Result<()> {
         if !self.verified.contains(part.0) {
-            self.store.verify_part(entry, part)?;
+            self.store.verify_part(content, part)?;
             self.verified.insert(part.0.to_owned());
         }
         Ok(())
@@ -253,25 +265,34 @@ impl Repository {
             .save(&self.index.directory, &self.identity.repository)
     }
 
-    /// The backups in earlier generations, newest first.
-    fn retired_entries(&self) -> impl Iterator<Item = &Entry> {
-        let entries = self.records().flat_map(|record| &record.catalog.volumes);
-        entries.filter(|entry| entry.generation != self.generation())
+    /// Whether `found` is true for a backup in an earlier generation. It sees the newest first, and one record at a time.
+    fn any_retired(&self, mut found: impl FnMut(&dyn Content) -> bool) -> Result<bool> {
+        let is_retired = |generation: u32| generation != self.generation();
+        for header in self.records() {
+            if header.needs.generations.iter().copied().any(is_retired) {
+                let record = header.load()?;
+                let mut retired = record.contents().filter(|it| is_retired(it.generation()));
+                if retired.any(&mut found) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Reads the restore points of earlier generations, so that no restore chooses an unreadable one by default.
     fn survey(&mut self) {
         let mut read = BTreeSet::new();
         let mut unreadable = BTreeSet::new();
-        for entry in self.retired_entries() {
-            for part in entry.parts() {
+        let is_interrupted = self.any_retired(|content| {
+            for part in content.parts() {
                 if read.len() < MAX_SURVEYED
-                    && read.insert(part.0)
-                    && self.store.verify_part(entry, part).is_err()
+                    && read.insert(part.0.to_owned())
+                    && self.store.verify_part(content, part).is_err()
                 {
                     // During an outage, or after a cancellation, a failed read says nothing about the snapshot.
                     if !matches!(self.store.snapshots(), Ok(Some(_))) {
-                        return;
+                        return true;
                     }
                     unreadable.insert(part.0.to_owned());
                 }
@@ -279,24 +300,32 @@ impl Repository {
                     break;
                 }
             }
+            false
+        });
+        if matches!(is_interrupted, Ok(false)) {
+            self.condition.unreadable = unreadable;
+            self.condition.needs_survey = false;
         }
-        self.condition.unreadable = unreadable;
-        self.condition.needs_survey = false;
     }
 
     /// Tries the unreadable snapshots again, and deletes the generations whose records have all expired.
     fn maintain_retired(&mut self) {
         let mut untried = self.condition.unreadable.clone();
-        let has_recovered = self.retired_entries().any(|entry| {
-            let mut parts = entry.parts().into_iter();
-            parts.any(|part| untried.remove(part.0) && self.store.verify_part(entry, part).is_ok())
-        });
+        let has_recovered = !untried.is_empty()
+            && self
+                .any_retired(|content| {
+                    let mut parts = content.parts().into_iter();
+                    parts.any(|part| {
+                        untried.remove(part.0) && self.store.verify_part(content, part).is_ok()
+                    })
+                })
+                .unwrap_or_default();
         self.condition.needs_survey |= has_recovered;
         for number in self.condition.retired.clone().into_keys() {
             if !self.expires
                 || self
-                    .retired_entries()
-                    .any(|entry| entry.generation == number)
+                    .records()
+                    .any(|record| record.needs.generations.contains(&number))
             {
                 continue;
             }
@@ -314,7 +343,7 @@ impl Repository {
                 continue;
             }
             let destroy = || {
-                store.destroy(&Deletion::decide(
+                store.destroy(Deletion::decide(
                     Asset::Repository,
                     &location,
                     Reason::Expired(Expiry::Unreferenced),
@@ -327,50 +356,75 @@ impl Repository {
         }
     }
 
-    /// The snapshots of the current generation that these backups need.
-    fn snapshots_of<'a>(&self, entries: impl Iterator<Item = &'a Entry>) -> BTreeSet<&'a str> {
-        let current = entries.filter(|entry| entry.generation == self.generation());
-        current.flat_map(Entry::snapshots).collect()
+    /// The snapshots of the current generation that these backups and the matching records need.
+    fn snapshots_of<'a>(
+        &'a self,
+        contents: impl Iterator<Item = &'a dyn Content>,
+        is_counted: impl Fn(&Header) -> bool,
+    ) -> BTreeSet<&'a str> {
+        let counted = self.records().filter(|record| is_counted(record));
+        let needs = counted.map(|record| &record.needs);
+        let mut snapshots = self.index.snapshots.union(needs, self.generation());
+        let current = contents.filter(|it| it.generation() == self.generation());
+        snapshots.extend(current.flat_map(|it| it.parts()).map(|(id, _)| id));
+        snapshots
     }
 
     fn needed(&self) -> BTreeSet<&str> {
-        self.snapshots_of(self.records().flat_map(|record| &record.catalog.volumes))
+        self.snapshots_of(std::iter::empty(), |_| true)
     }
 
     /// The bytes that these backups take together with the matching records.
     pub(super) fn size_with(
         &self,
         entries: &[Entry],
-        is_counted: impl Fn(&Record) -> bool,
+        is_counted: impl Fn(&Header) -> bool,
     ) -> Result<u64> {
-        let counted = self.records().filter(|record| is_counted(record));
-        let recorded = counted.flat_map(|record| &record.catalog.volumes);
-        self.store.size(&self.snapshots_of(recorded.chain(entries)))
+        let contents = entries.iter().map(|it| it as &dyn Content);
+        self.store.size(&self.snapshots_of(contents, is_counted))
     }
 
-    /// Whether these entries fit once all records that may expire have done so.
-    pub(super) fn can_hold(&self, entries: &[Entry], limit: u64) -> Result<bool> {
-        let is_fixed = |record: &Record| !self.is_recent_undo(record) && !self.may_expire(record);
-        Ok(self.size_with(entries, is_fixed)? <= limit)
+    /// Whether these entries and objects fit once all records that may expire have done so.
+    pub(super) fn can_hold(
+        &self,
+        entries: &[Entry],
+        objects: Option<&Objects>,
+        limit: u64,
+    ) -> Result<bool> {
+        let is_fixed = |record: &Header| !self.is_recent_undo(record) && !self.may_expire(record);
+        let volumes = entries.iter().map(|it| it as &dyn Content);
+        let contents = volumes.chain(objects.map(|it| it as &dyn Content));
+        Ok(self.store.size(&self.snapshots_of(contents, is_fixed))? <= limit)
+    }
+
+    /// At most how many bytes the named restore points and the newest record need.
+    pub(super) fn needed_bytes(&self) -> Result<u64> {
+        let named = self.records().filter(|record| record.name().is_some());
+        let mut bytes = 0;
+        for header in named.chain(self.newest_complete()) {
+            let record = header.load()?;
+            let volumes = record.volumes.iter().map(Entry::stream_bytes);
+            let sizes = volumes.chain(record.objects.as_ref().map(|it| it.bytes));
+            bytes = sizes.fold(bytes, u64::saturating_add);
+        }
+        Ok(bytes.min(self.stored))
     }
 
     /// Such records have an allowance of their own, so they neither make room nor push out others.
-    pub(super) fn is_recent_undo(&self, record: &Record) -> bool {
-        record.is_undo() && record.is_of_last_day(self.now)
+    pub(super) fn is_recent_undo(&self, record: &Header) -> bool {
+        record.is_undo() && (record.is_of_last_day(self.now) || record.name().is_some())
     }
 
     /// If the records exceed the limit, deletes the oldest until a tenth of it is free. The newest stays.
-    pub(super) fn make_room(&mut self, limit: u64) -> Result<()> {
+    ///
+    /// `is_only_objects`: whether the newest has no new data of a volume. Only others of that kind then give way.
+    pub(super) fn make_room(&mut self, limit: u64, is_only_objects: bool) -> Result<()> {
         let records = &self.index.records;
         let is_candidate = |position: &usize| {
             let record = &records[*position];
-            let takes_room = record
-                .catalog
-                .volumes
-                .iter()
-                .any(|entry| entry.generation == self.generation());
-            is_of(&self.identity, record)
-                && takes_room
+            record.is_of(&self.identity)
+                && record.needs.generations.contains(&self.generation())
+                && (record.is_only_objects || !is_only_objects)
                 && self.may_expire(record)
                 && !self.is_recent_undo(record)
         };
@@ -395,17 +449,12 @@ impl Repository {
                 false => low = middle + 1,
             }
         }
-        for position in &oldest_first[..low] {
-            let expiry = if self.index.records[*position].is_undo() {
-                Expiry::Retention
-            } else {
-                Expiry::Quota
-            };
-            if let Retention::WithFile(file) = self
-                .index
-                .remove(*position, Reason::Expired(expiry))?
-                .retention
-            {
+        let reason = |record: &Header| match record.is_undo() {
+            true => Reason::Expired(Expiry::Retention),
+            false => Reason::Expired(Expiry::Quota),
+        };
+        for record in self.index.remove(&oldest_first[..low], reason)? {
+            if let Retention::WithFile(file) = record.retention {
                 self.expired_files.push(file);
             }
         }
@@ -429,21 +478,19 @@ impl Repository {
             .index
             .records
             .iter_mut()
-            .find(|record| is_of(&self.identity, record))
+            .find(|record| record.is_of(&self.identity))
         {
             Some(newest) if newest.stored_bytes != Some(self.stored) => {
                 newest.stored_bytes = Some(self.stored);
-                newest.save()
+                let mut record = newest.load()?;
+                record.stored_bytes = newest.stored_bytes;
+                record.save()
             }
             _ => Ok(()),
         }
     }
 
-    fn may_expire(&self, record: &Record) -> bool {
+    fn may_expire(&self, record: &Header) -> bool {
         self.expires && record.retention != Retention::Manual
     }
-}
-
-fn is_of(identity: &Catalog, record: &Record) -> bool {
-    (&record.catalog.repository, &record.catalog.s3) == (&identity.repository, &identity.s3)
 }

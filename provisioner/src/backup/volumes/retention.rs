@@ -2,14 +2,15 @@
 //!
 //! A restore point expires only once it is both old and outnumbered. Its age protects it from extra backups, and the count
 //! protects it from a clock that jumps. Age is measured up to the newest backup, so nothing expires while backups fail.
+//! Points that have only new objects do not outnumber those of volumes.
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::chain::ANCHOR_EVERY;
+use super::record::Header;
 use crate::backup::destination::KEPT;
-use crate::model::catalog::Catalog;
 
 pub(super) const DAY_SECONDS: u64 = 86_400;
 pub(super) const WEEK_SECONDS: u64 = 7 * DAY_SECONDS;
@@ -40,23 +41,6 @@ pub(super) enum Label {
     Undo,
 }
 
-/// One backup or restore point.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Record {
-    pub retention: Retention,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub label: Option<Label>,
-    /// When it was added, in seconds since 1970. Records of 0.2.0 have that only in their file names.
-    #[serde(default)]
-    pub created: u64,
-    #[serde(flatten)]
-    pub catalog: Catalog,
-    /// The repository's size with this backup. Records of 0.2.0 have none.
-    pub stored_bytes: Option<u64>,
-    #[serde(skip)]
-    pub file: PathBuf,
-}
-
 /// The numbers of restore points that stay whatever their age.
 #[derive(Clone, Copy)]
 pub(super) struct MinimumCounts {
@@ -77,35 +61,23 @@ impl Default for MinimumCounts {
     }
 }
 
-impl Record {
-    pub(super) fn is_point(&self) -> bool {
-        matches!(self.retention, Retention::Point | Retention::Anchor)
-    }
+/// How many restore points are newer than a record.
+#[derive(Clone, Copy, Default)]
+struct NewerPoints {
+    points: usize,
+    anchors: usize,
+}
 
-    /// Whether it has all volumes that the cluster had.
-    pub(super) fn is_complete(&self) -> bool {
-        self.label.is_none()
-    }
-
-    pub(super) fn is_undo(&self) -> bool {
-        self.label == Some(Label::Undo)
-    }
-
-    pub(super) fn name(&self) -> Option<&str> {
-        match &self.label {
-            Some(Label::Named(name)) => Some(name),
-            _ => None,
-        }
-    }
-
-    pub(super) fn is_of_last_day(&self, now: u64) -> bool {
-        now.saturating_sub(self.created) < DAY_SECONDS
+impl NewerPoints {
+    fn add(&mut self, record: &Header) {
+        self.points += usize::from(record.is_point());
+        self.anchors += usize::from(record.retention == Retention::Anchor);
     }
 }
 
 /// The positions of the records that have expired, in ascending order. `records`: newest first.
 pub(super) fn expired(
-    records: &[Record],
+    records: &[Header],
     counts: MinimumCounts,
     now: u64,
     has_file: impl Fn(&Path) -> bool,
@@ -115,12 +87,15 @@ pub(super) fn expired(
     };
     let mut expired = Vec::new();
     let mut backups = 0;
-    let mut points = 0;
-    let mut anchors = 0;
+    let (mut all, mut of_volumes) = (NewerPoints::default(), NewerPoints::default());
     for (position, record) in records.iter().enumerate() {
         let age = now.min(newest.created).saturating_sub(record.created);
-        // No restore point follows the last volume, so only the backups can outnumber its points.
-        let is_abandoned = backups >= KEPT && newest.catalog.volumes.is_empty();
+        let NewerPoints { points, anchors } = match record.is_only_objects {
+            true => all,
+            false => of_volumes,
+        };
+        // No point of a volume follows the last volume, so only the backups can outnumber its points.
+        let is_abandoned = backups >= KEPT && newest.volumes.is_empty();
         let is_retained = match &record.retention {
             Retention::Manual => true,
             Retention::WithFile(name) => has_file(name),
@@ -136,15 +111,17 @@ pub(super) fn expired(
             expired.push(position);
         } else if record.is_complete() {
             backups += usize::from(!record.is_point());
-            points += usize::from(record.is_point());
-            anchors += usize::from(record.retention == Retention::Anchor);
+            all.add(record);
+            if !record.is_only_objects {
+                of_volumes.add(record);
+            }
         }
     }
     expired
 }
 
 /// The retention of the next restore point.
-pub(super) fn of_next_point(records: &[Record], counts: MinimumCounts) -> Retention {
+pub(super) fn of_next_point(records: &[Header], counts: MinimumCounts) -> Retention {
     let points = records
         .iter()
         .filter(|record| record.is_point() && record.is_complete());
@@ -160,19 +137,18 @@ pub(super) fn of_next_point(records: &[Record], counts: MinimumCounts) -> Retent
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::volumes::record::Record;
+    use crate::model::catalog::Catalog;
 
     const INTERVAL: u64 = 900;
     const END: u64 = 8 * DAY_SECONDS;
 
-    fn add(records: &mut Vec<Record>, retention: Retention, now: u64) {
-        let record = Record {
-            retention,
-            label: None,
-            created: now,
-            catalog: Catalog::default(),
-            stored_bytes: None,
-            file: PathBuf::new(),
-        };
+    fn add(records: &mut Vec<Header>, retention: Retention, now: u64) {
+        insert(records, Record::new(Catalog::default(), retention, 0, now));
+    }
+
+    fn insert(records: &mut Vec<Header>, record: Record) {
+        let (now, record) = (record.created, record.split().0);
         records.insert(0, record);
         for position in expired(records, MinimumCounts::default(), now, |_| true)
             .into_iter()
@@ -182,7 +158,7 @@ mod tests {
         }
     }
 
-    fn add_point(records: &mut Vec<Record>, now: u64) {
+    fn add_point(records: &mut Vec<Header>, now: u64) {
         add(
             records,
             of_next_point(records, MinimumCounts::default()),
@@ -190,7 +166,7 @@ mod tests {
         );
     }
 
-    fn eight_days() -> Vec<Record> {
+    fn eight_days() -> Vec<Header> {
         let mut records = Vec::new();
         (1..=END / INTERVAL).for_each(|number| add_point(&mut records, number * INTERVAL));
         records
@@ -226,13 +202,29 @@ mod tests {
     }
 
     #[test]
+    fn points_of_the_objects_expire_by_themselves_while_the_volumes_fail() {
+        let mut records = eight_days();
+        let before = records.len();
+        for number in 1..=END / INTERVAL {
+            let retention = of_next_point(&records, MinimumCounts::default());
+            let record = Record {
+                is_only_objects: true,
+                ..Record::new(Catalog::default(), retention, 0, END + number * INTERVAL)
+            };
+            insert(&mut records, record);
+        }
+        let only_objects = records.iter().filter(|it| it.is_only_objects).count();
+        assert_eq!([only_objects, records.len() - only_objects], [before; 2]);
+    }
+
+    #[test]
     fn the_points_of_the_last_volume_expire_with_the_backups() {
         let mut records = Vec::new();
         add(&mut records, Retention::Anchor, 0);
         for day in 1..=7 {
-            assert!(records.iter().any(Record::is_point));
+            assert!(records.iter().any(Header::is_point));
             add(&mut records, Retention::Newest, day * DAY_SECONDS);
         }
-        assert!(!records.iter().any(Record::is_point));
+        assert!(!records.iter().any(Header::is_point));
     }
 }

@@ -1,12 +1,16 @@
 //! Runs seeded sequences of backups, restores, moves, expiry and checks against a store that fails, with kills at any step.
 //!
 //! The records, the repository's decisions, the passes and the order of a restore are the real code. The workers and the clock are
-//! models. The store is a model of restic, or restic itself with a bucket that the caller makes fail. Three rules must hold:
+//! models. The store is a model of restic, or restic itself with a bucket that the caller makes fail. These rules must hold:
 //!
 //! 1. Once the store has recovered, every listed restore point restores exactly, unless its data was really destroyed.
 //! 2. No unexpired restore point is missing.
 //! 3. The data from before each restore, with its last write, can be brought back for a day.
+//! 4. A restore point has the objects of its own moment, and the newest objects outlast any time without a master.
+//! 5. Repeating a restore never brings back the data that it has replaced.
+//! 6. A final point reports a volume as saved only if it has its last write. The pods of every other volume run.
 
+mod masters;
 mod memory;
 mod offsite;
 mod operations;
@@ -195,6 +199,11 @@ mod tests {
             "refused restore",
             "new repository",
             "expired point",
+            "verified objects",
+            "point without a master",
+            "superseded point",
+            "finally saved volume",
+            "finally failed volume",
         ] {
             assert!(
                 chosen.is_some() || counts.contains_key(event),

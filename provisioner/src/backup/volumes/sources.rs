@@ -1,8 +1,9 @@
 //! Finds the volumes to back up, with or without the API.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent::storage::volume::{self, Inventory, Location, MAX_PER_WORKER, Store};
+use agent::storage::volume::{self, ClaimRecord, Inventory, Location, MAX_PER_WORKER, Store};
 use serde_json::Value;
 
 use crate::host::site::Site;
@@ -42,48 +43,97 @@ pub(crate) fn list(site: &Site<'_>) -> Option<Vec<Source>> {
     )
 }
 
-/// Stands in for the API's list: the newest copy of each volume.
-pub(super) fn on_workers(site: &Site<'_>) -> Vec<Source> {
-    let mut images = Vec::new();
-    for (_, host) in site.spec.hosts().filter(|it| it.0.is_worker()) {
-        let found = site
-            .inventory(&host.name)
-            .unwrap_or_default()
-            .images
-            .into_iter();
-        images.extend(
-            found
-                .filter(|it| !it.is_staged && volume::is_name(&it.volume))
-                .take(2 * MAX_PER_WORKER)
-                .map(|it| (it, &host.name)),
-        );
-    }
-    images.sort_by_key(|(it, _)| (it.volume.clone(), std::cmp::Reverse(it.copy)));
-    images.dedup_by(|a, b| a.0.volume == b.0.volume);
-    let source = |(it, node): (volume::Image, &String)| Source {
-        claim: it.volume.clone(),
-        claim_uid: String::new(),
-        location: Location {
-            volume: it.volume,
-            store: Store::Image(it.copy),
-        },
-        node: node.clone(),
-        capacity: it.bytes,
-        definition: None,
-    };
-    images.into_iter().map(source).collect()
+/// Stands in for the API's list, with what the workers that respond have.
+///
+/// `includes_unprotected`: whether to add the volumes of a class without backups, because their disks are about to be erased.
+pub(super) fn on_workers(site: &Site<'_>, includes_unprotected: bool) -> Vec<Source> {
+    let workers = site.spec.hosts().filter(|it| it.0.is_worker());
+    let inventories = workers
+        .filter_map(|(_, host)| Some((host.name.as_str(), site.inventory(&host.name).ok()?)));
+    in_inventories(inventories, includes_unprotected)
 }
 
-/// Adds what only the API knows from the previous backup: claims, static volumes, and the volumes of unreachable workers.
-pub(super) fn complete(sources: &mut Vec<Source>, previous: &Catalog) {
-    for known in previous.volumes.iter().map(|it| it.source.clone()) {
-        match sources
-            .iter_mut()
-            .find(|it| it.location.volume == known.location.volume)
-        {
-            Some(found) => (found.claim, found.claim_uid) = (known.claim, known.claim_uid),
-            None => sources.push(known),
+/// The newest copy of each volume. Unless a pod uses it, it has its own name in place of a claim's, which another volume may have
+/// taken over. Pure.
+fn in_inventories<'a>(
+    inventories: impl Iterator<Item = (&'a str, Inventory)>,
+    includes_unprotected: bool,
+) -> Vec<Source> {
+    let mut sources = Vec::new();
+    for (node, inventory) in inventories {
+        let unnamed = |volume: String, store, capacity| Source {
+            claim: volume.clone(),
+            claim_uid: String::new(),
+            location: Location { volume, store },
+            node: node.to_owned(),
+            capacity,
+            definition: None,
+        };
+        let is_wanted = |it: &&volume::Image| {
+            let is_protected = it.claim.as_ref().is_none_or(|claim| claim.is_backed_up);
+            !it.is_staged && volume::is_name(&it.volume) && (is_protected || includes_unprotected)
+        };
+        let images = inventory.images.iter().filter(is_wanted).map(|it| {
+            let mut source = unnamed(it.volume.clone(), Store::Image(it.copy), it.bytes);
+            if let Some(ClaimRecord {
+                namespace,
+                name,
+                uid,
+                ..
+            }) = it.claim.as_deref()
+                && inventory.in_use.contains(&it.volume)
+                && [namespace, name, uid].iter().all(|it| volume::is_name(it))
+            {
+                (source.claim, source.claim_uid) = (format!("{namespace}/{name}"), uid.clone());
+            }
+            source
+        });
+        let directories = inventory
+            .directories
+            .iter()
+            .map(|number| unnamed(format!("{node}-{number}"), Store::Directory(*number), 0));
+        sources.extend(images.chain(directories).take(2 * MAX_PER_WORKER));
+    }
+    sources.sort_by_key(|it| (it.location.volume.clone(), Reverse(copy(it))));
+    sources.dedup_by(|a, b| a.location.volume == b.location.volume);
+    sources
+}
+
+/// Adds what the previous backup knows: the names of the other claims, and the volumes of unreachable workers. Pure.
+///
+/// Its volumes come first, because the others may be of a class without backups, and must not use up the quota.
+pub(super) fn complete(sources: &mut Vec<Source>, previous: Catalog) {
+    let in_use = BTreeSet::from_iter(sources.iter().map(|it| it.claim.clone()));
+    let mut all = Vec::new();
+    for mut known in previous.volumes.into_iter().map(|it| it.source) {
+        let is_same = |it: &Source| it.location.volume == known.location.volume;
+        let found = sources.iter().position(is_same);
+        let found = found.map(|position| sources.remove(position));
+        match found.as_ref().filter(|it| !it.claim_uid.is_empty()) {
+            Some(named) => {
+                known.claim.clone_from(&named.claim);
+                known.claim_uid.clone_from(&named.claim_uid);
+            }
+            // The claim was deleted and created again.
+            None if in_use.contains(&known.claim) => known.claim = known.location.volume.clone(),
+            None => {}
         }
+        // An older copy is one that a move or a restore has left behind.
+        if let Some(newer) = found.filter(|it| copy(it) > copy(&known)) {
+            (known.location, known.node) = (newer.location, newer.node);
+            known.capacity = newer.capacity;
+        }
+        all.push(known);
+    }
+    all.append(sources);
+    *sources = all;
+}
+
+/// A later copy has a higher number, and a static volume's directory is its first.
+fn copy(source: &Source) -> Option<u64> {
+    match source.location.store {
+        Store::Image(copy) => Some(copy),
+        Store::Directory(_) => None,
     }
 }
 
@@ -145,6 +195,62 @@ mod tests {
     fn names(groups: Vec<Vec<Source>>) -> Vec<BTreeSet<String>> {
         let names = |group: Vec<Source>| group.into_iter().map(|it| it.location.volume).collect();
         groups.into_iter().map(names).collect()
+    }
+
+    #[test]
+    fn without_the_api_a_volume_keeps_its_claim_and_never_goes_back_to_an_older_copy() {
+        let image = |volume: &str, copy, claim: &str| volume::Image {
+            volume: volume.to_owned(),
+            copy,
+            claim: Some(Box::new(ClaimRecord {
+                namespace: "shop".to_owned(),
+                name: claim.to_owned(),
+                uid: volume.to_owned(),
+                is_backed_up: claim != "cache",
+                ..ClaimRecord::default()
+            })),
+            ..volume::Image::default()
+        };
+        let inventory = Inventory {
+            images: vec![
+                image("added", 0, "recreated"),
+                image("left", 0, "left"),
+                image("moved", 2, "moved"),
+                image("orphan", 0, "moved"),
+                image("unprotected", 0, "cache"),
+            ],
+            in_use: ["added".to_owned()].into(),
+            directories: [3].into(),
+            ..Inventory::default()
+        };
+        let known = |name: &str| {
+            let claim =
+                serde_json::json!({"claimRef": {"namespace": "shop", "name": name, "uid": name}});
+            let volume = volume::Volume::new(name, "w2", 1, 1 << 30, claim);
+            Entry::empty(Source::of(&volume), "")
+        };
+        let previous = Catalog {
+            volumes: ["left", "moved", "recreated", "unreachable"]
+                .map(known)
+                .into(),
+            ..Catalog::default()
+        };
+        let find = |is_final| in_inventories([("w1", inventory.clone())].into_iter(), is_final);
+        let mut sources = find(false);
+        assert_eq!(find(true).len(), sources.len() + 1);
+        complete(&mut sources, previous);
+        assert_eq!(
+            Vec::from_iter(sources.iter().map(|it| (&*it.claim, &*it.node, copy(it)))),
+            [
+                ("shop/left", "w2", Some(1)),
+                ("shop/moved", "w1", Some(2)),
+                ("recreated", "w2", Some(1)),
+                ("shop/unreachable", "w2", Some(1)),
+                ("shop/recreated", "w1", Some(0)),
+                ("orphan", "w1", Some(0)),
+                ("w1-3", "w1", None),
+            ]
+        );
     }
 
     proptest! {

@@ -4,7 +4,7 @@
 //! the pods stopped, read back in full and recorded. A failure at any step therefore leaves the old data in the volume, or in a
 //! listed undo point.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use deletion::{CopyLocation, Reason, Request};
@@ -12,8 +12,10 @@ use deletion::{CopyLocation, Reason, Request};
 use super::capture::Depth;
 use super::outcome::VolumeFailure;
 use super::pass::Pass;
+use super::record::Record;
 use super::repository::Repository;
 use super::retention::{Label, Retention};
+use super::sources::groups;
 use crate::model::catalog::{Catalog, Entry, Source};
 
 /// The steps that replace the data of one pod's volumes.
@@ -61,7 +63,7 @@ pub(crate) fn replace<'a>(
         }
         let mut writer = open().map_err(|error| UndoFailure(error.into()))?;
         // Most of the data is copied, and most failures show, while the pods still run.
-        writer.copy(&sources).map_err(UndoFailure)?;
+        writer.copy(&by_worker(&sources)).map_err(UndoFailure)?;
         volumes.stop_pods()?;
         let entries = writer.finish(&sources).map_err(UndoFailure)?;
         volumes.commit(Some(Reason::VerifiedCopy(CopyLocation::UndoPoint)))?;
@@ -82,38 +84,51 @@ impl<'a> UndoWriter<'a> {
     }
 
     /// Takes the undo point of volumes that take no more writes.
-    pub(crate) fn finish(mut self, sources: &[Source]) -> Result<Vec<Entry>, VolumeFailure> {
+    pub(crate) fn finish(self, sources: &[Source]) -> Result<Vec<Entry>, VolumeFailure> {
+        self.record(None, &by_worker(sources))
+    }
+
+    /// The same, for a point that has a name, and stays until its owner deletes it. Its volumes belong to many pods, so only those
+    /// that were backed up together before must be restored together.
+    pub(crate) fn finish_as(
+        self,
+        name: &str,
+        sources: &[Source],
+    ) -> Result<Vec<Entry>, VolumeFailure> {
+        let groups = groups(sources, &BTreeMap::new(), |it| self.repository.previous(it));
+        self.record(Some(name), &groups)
+    }
+
+    fn record(
+        mut self,
+        name: Option<&str>,
+        groups: &[Vec<Source>],
+    ) -> Result<Vec<Entry>, VolumeFailure> {
         self.pass.reader.is_stopped = true;
-        self.copy(sources)?;
+        self.copy(groups)?;
         let repository = &mut self.repository;
         let catalog = Catalog {
             volumes: repository.unrecorded.clone(),
             ..repository.identity.clone()
         };
+        let retention = name.map_or(Retention::Point, |_| Retention::Manual);
         let now = self.pass.reader.workers.now();
-        repository.index.add(
-            catalog,
-            Retention::Point,
-            Some(Label::Undo),
-            repository.stored,
-            now,
-        )?;
+        repository.index.add_record(Record {
+            label: Some(Label::Undo),
+            undo_name: name.map(str::to_owned),
+            ..Record::new(catalog, retention, repository.stored, now)
+        })?;
+        repository.index.keep_added();
         repository.close()?;
         Ok(self.repository.unrecorded)
     }
 
-    /// The undo points of a day may take as much as the quota, in addition to the other backups.
-    fn copy(&mut self, sources: &[Source]) -> Result<(), VolumeFailure> {
+    /// The named undo points and those of a day may take as much as the quota, in addition to the other backups.
+    fn copy(&mut self, groups: &[Vec<Source>]) -> Result<(), VolumeFailure> {
         let limit = self.pass.limit.bytes;
         self.pass.reader.budget = self.pass.reader.quota;
         let mut copied = Vec::new();
-        for worker in BTreeSet::from_iter(sources.iter().map(|source| &source.node)) {
-            let group = Vec::from_iter(
-                sources
-                    .iter()
-                    .filter(|source| source.node == *worker)
-                    .cloned(),
-            );
+        for group in groups {
             let fits = |entries: &[Entry], repository: &Repository| {
                 let all = [&copied, entries].concat();
                 Ok(repository.stored <= limit
@@ -122,10 +137,18 @@ impl<'a> UndoWriter<'a> {
             };
             let entries = self
                 .pass
-                .back_up(&group, Depth::Any, &mut self.repository, fits)?;
+                .back_up(group, Depth::Any, &mut self.repository, fits)?;
             copied.extend(entries);
         }
         self.repository.unrecorded = copied;
         Ok(())
     }
+}
+
+fn by_worker(sources: &[Source]) -> Vec<Vec<Source>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for source in sources {
+        groups.entry(&source.node).or_default().push(source.clone());
+    }
+    groups.into_values().collect()
 }

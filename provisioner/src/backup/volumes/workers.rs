@@ -26,6 +26,9 @@ pub(super) trait Workers {
         request: Capture,
         consume: &mut CaptureConsumer<'_>,
     ) -> Result<()>;
+    /// Stops kubelet, and the pods that use volumes.
+    fn stop_pods(&self, worker: &str) -> Result<()>;
+    fn start_pods(&self, worker: &str) -> Result<()>;
     /// As [`Site::progress`].
     fn progress<'a>(
         &'a self,
@@ -62,6 +65,14 @@ impl Workers for SiteWorkers<'_> {
     ) -> Result<()> {
         let (host, job) = self.job(worker, Some(request))?;
         self.site.export(host, &job, consume)
+    }
+
+    fn stop_pods(&self, worker: &str) -> Result<()> {
+        self.site.storage(worker, &Job::StopPods)
+    }
+
+    fn start_pods(&self, worker: &str) -> Result<()> {
+        self.site.storage(worker, &Job::StartPods)
     }
 
     fn progress<'a>(

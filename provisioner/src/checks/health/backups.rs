@@ -3,22 +3,28 @@
 use std::time::Duration;
 
 use agent::layout;
+use config::cluster::ClusterSpec;
 use serde::Serialize;
 
 use crate::host::site::Site;
 use crate::model::plan::View;
 use crate::model::problem::{Code, Problem, messages};
-use crate::model::render::backup::{FOLDER, STAMP, TIMER};
+use crate::model::render::backup::{COPY_STAMP, FOLDER, STAMP, TIMER, copy_holder};
 use crate::model::target::{Remedy, Target};
 
 /// Covers the timer's first delay and the time that a backup takes.
 const GRACE_SECONDS: u64 = 900;
+/// A master brings its second copy up to date every 15 minutes.
+const MAX_COPY_AGE_SECONDS: u64 = 3600;
 
 /// The state of scheduled backups.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Report {
     /// Seconds since the last one; `None`: none is known.
     pub age_seconds: Option<u64>,
+    /// Why they have no second copy by design.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub without_copy: Option<&'static str>,
     /// Empty if they are on schedule.
     #[serde(serialize_with = "messages")]
     pub problems: Vec<Problem>,
@@ -28,6 +34,8 @@ pub(crate) struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ages {
     backup: Option<u64>,
+    /// Since its second copy was last complete.
+    copy: Option<u64>,
     /// Since the timer, or the binary that it runs, was installed.
     schedule: Option<u64>,
 }
@@ -40,18 +48,64 @@ impl Report {
         let masters: Vec<String> = site.masters().map(str::to_owned).collect();
         let ages = site.on_all(&masters, |master| ask(site, master));
         let answers: Vec<_> = masters.iter().map(String::as_str).zip(ages).collect();
-        Some(judge(&answers, every, &view.target))
+        let mut report = judge(&answers, every, &view.target);
+        if view.target == Target::Cluster {
+            let old_bundle = "the bundle is too old for one, so create a bundle with this version";
+            report.without_copy =
+                without_copy(view.spec).or((!view.stack.copies_backups).then_some(old_bundle));
+        }
+        for (name, ages) in answers.iter().filter(|_| view.stack.copies_backups) {
+            let master = view.spec.masters.iter().find(|it| it.name == *name);
+            if let Some((holder, ages)) =
+                master.and_then(|it| copy_holder(view.spec, it)).zip(*ages)
+            {
+                report.problems.extend(judge_copy(name, &holder.name, ages));
+            }
+        }
+        Some(report)
     }
 
     /// One line.
     #[must_use]
     pub(crate) fn summary(&self) -> String {
-        match self.age_seconds {
+        let age = match self.age_seconds {
             Some(age) => format!("the last one is {} old", span(age)),
             None if self.problems.is_empty() => "the first one is pending".to_owned(),
             None => "none is known".to_owned(),
+        };
+        match self.without_copy {
+            Some(reason) => format!("{age}; there is no second copy: {reason}"),
+            None => age,
         }
     }
+}
+
+/// Why a cluster without a broker has no second copy of its backups, as far as its file tells.
+pub(crate) fn without_copy(spec: &ClusterSpec) -> Option<&'static str> {
+    let has_command = spec
+        .backup
+        .as_ref()
+        .is_some_and(|it| !it.command.is_empty());
+    match (spec.declines_backup, spec.hosts().count(), has_command) {
+        (true, ..) => Some("the file says `backup: none`, so nothing backs the cluster up"),
+        (false, 1, true) => {
+            Some("the cluster has one host, and `backup.command` does not get the volumes' data")
+        }
+        (false, 1, false) => {
+            Some("the cluster has one host, so copy /var/backups/gatehouse from it regularly")
+        }
+        _ => None,
+    }
+}
+
+fn judge_copy(master: &str, holder: &str, ages: Ages) -> Option<Problem> {
+    let age = ages.copy.or(ages.schedule)?;
+    (age > MAX_COPY_AGE_SECONDS).then(|| {
+        Code::BackupOverdue.problem(format!(
+            "there is no current second copy: {master} has not copied its backups to {holder} in {}: see `journalctl --unit gatehouse-backup-copy` on {master}",
+            span(age)
+        ))
+    })
 }
 
 fn ask(site: &Site<'_>, master: &str) -> Option<Ages> {
@@ -59,12 +113,15 @@ fn ask(site: &Site<'_>, master: &str) -> Option<Ages> {
         show() { kind=$1; shift; for path; do [ ! -e "$path" ] || stat --format="$kind %Y" "$path" || exit; done; }
         show schedule "$1" "$2"
         show backup "$3" "$4"-*.backup
+        show copy "$5"
         date +'now %s'"#;
     let timer = format!("{}/{TIMER}", layout::UNITS);
     let binary = layout::program("provisioner");
     // Older provisioners leave no stamp, only the backups themselves.
     let backups = format!("{FOLDER}/{}", site.spec.name);
-    let line = ["sh", "-c", SCRIPT, "sh", &timer, &binary, STAMP, &backups];
+    let line = [
+        "sh", "-c", SCRIPT, "sh", &timer, &binary, STAMP, &backups, COPY_STAMP,
+    ];
     parse(&site.run_for(master, &line, "", 10).ok()?)
 }
 
@@ -80,6 +137,7 @@ fn parse(answer: &str) -> Option<Ages> {
     let age = |kind| of(kind).filter_map(|it| now.checked_sub(it)).min();
     Some(Ages {
         backup: age("backup"),
+        copy: age("copy"),
         schedule: age("schedule"),
     })
 }
@@ -116,6 +174,7 @@ fn judge(answers: &[(&str, Option<Ages>)], every: Duration, target: &Target) -> 
     };
     Report {
         age_seconds,
+        without_copy: None,
         problems: Vec::from_iter(problem),
     }
 }
@@ -156,6 +215,15 @@ mod tests {
         assert_eq!(problem(&["schedule 1, schedule 990, now 1000"]), "");
         assert!(problem(&["schedule 1, now 1000"]).contains("no backup has succeeded in 999 h"));
         assert!(problem(&["backup 900, backup 5000, now 1000"]).contains("older than"));
+    }
+
+    #[test]
+    fn a_second_copy_that_is_an_hour_behind_or_was_never_made_is_a_problem() {
+        let is_problem = |lines: &str| {
+            judge_copy("m1", "w1", parse(&format!("{lines}\nnow 10000")).unwrap()).is_some()
+        };
+        assert!(!is_problem("schedule 1\ncopy 9000") && !is_problem("schedule 9000"));
+        assert!(is_problem("schedule 9000\ncopy 6000") && is_problem("schedule 1"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use config::net::HostName;
 use config::platform::PlatformSpec;
 use config::ports;
-use config::router::{ZoneRouter, is_in_zone};
+use config::router::{CaaProperty, ZoneRouter, is_in_zone};
 use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use serde::Serialize;
@@ -61,6 +61,7 @@ pub(crate) fn check(spec: &PlatformSpec, resolvers: &[SocketAddr]) -> Report {
             untrusted::line(&format!("{error:#}"))
         )),
     }
+    report.warnings.extend(check_caa(spec, resolvers));
     let addresses = Vec::from_iter(servers.iter().flat_map(|it| &it.addresses).copied());
     let responses = all(&addresses, |address| {
         dns::ask_server(
@@ -81,6 +82,34 @@ pub(crate) fn check(spec: &PlatformSpec, resolvers: &[SocketAddr]) -> Report {
         }
     }
     report
+}
+
+/// The closest name with CAA records decides for the zone (RFC 8659, section 3).
+fn check_caa(spec: &PlatformSpec, resolvers: &[SocketAddr]) -> Option<String> {
+    let (zone, acme) = (spec.edge.dns.zone.as_str(), &spec.acme.as_ref()?.value);
+    let mut names = std::iter::successors(Some(zone), |it| Some(it.split_once('.')?.1));
+    let (name, records) = names.find_map(|name| {
+        let records = dns::records(resolvers, name, RecordType::CAA).ok()?;
+        (!records.is_empty()).then_some((name, records))
+    })?;
+    let directory = &acme.directory;
+    (!allows_wildcard(&records, directory)).then(|| format!(
+        "the CAA records of {name} may forbid {directory} to issue the certificate for *.{zone}: add a CAA record for that CA to `dns.records`"
+    ))
+}
+
+/// Takes a CA's name in its directory's URL for its identity, as it is for most CAs. Pure.
+fn allows_wildcard(records: &[String], directory: &str) -> bool {
+    let issuers = |tag: &str| {
+        let properties = records.iter().filter_map(|it| CaaProperty::parse(it));
+        let values = properties.filter(|it| it.tag.eq_ignore_ascii_case(tag));
+        Vec::from_iter(values.filter_map(|it| Some(it.value.split(';').next()?.trim())))
+    };
+    let mut relevant = ["issuewild", "issue"].map(issuers).into_iter();
+    let is_named = |issuer: &&str| !issuer.is_empty() && directory.contains(issuer);
+    relevant
+        .find(|issuers| !issuers.is_empty())
+        .is_none_or(|issuers| issuers.iter().any(is_named))
 }
 
 /// The parent zone, and what is wrong on any of its name servers.
@@ -189,6 +218,21 @@ fn difference(parent: &str, wanted: &[RecordLine], views: &[BTreeSet<RecordLine>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn caa_records_for_wildcards_go_before_the_others() {
+        for (records, is_allowed) in [
+            (&["0 issue \"ca.example; account=7\""][..], true),
+            (&["0 issue \"other.example\""], false),
+            (&["0 issue \"ca.example\"", "0 issuewild \";\""], false),
+            (&["0 issue \";\"", "0 issuewild \"ca.example\""], true),
+            (&["0 iodef \"mailto:ops@example.org\""], true),
+        ] {
+            let records = Vec::from_iter(records.iter().map(ToString::to_string));
+            let found = allows_wildcard(&records, "https://acme.ca.example/directory");
+            assert_eq!(found, is_allowed, "{records:?}");
+        }
+    }
 
     #[test]
     fn a_changed_address_is_one_addition_and_one_removal() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent::storage::volume::{
-    BACKED_UP, BACKUP_ERROR, HELD, Inventory, LATER_CLAIM, RESTORED, RESTORED_FROM, Volume,
+    BACKED_UP, BACKUP_ERROR, HELD, Inventory, MAX_PER_WORKER, RESTORED, RESTORED_FROM, Volume,
 };
 use config::roles::Role;
 use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
@@ -11,7 +11,6 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::backups::span;
-use crate::model::catalog::later_claim_notice;
 use crate::model::pki::DAY;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
 use crate::model::plan::{ClusterPart, View};
@@ -50,6 +49,9 @@ pub(crate) struct Report {
     /// The workers for whose portable volumes the others have no room.
     #[serde(skip)]
     pub without_room: Vec<String>,
+    /// By worker: the images that no PersistentVolume lists, as `VOLUME.COPY`.
+    #[serde(skip)]
+    pub unlisted: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -132,6 +134,15 @@ impl Report {
                     .push(Code::Volume.problem(text).owned_by(Owner::Tenant));
             }
         }
+        if let Some(volumes) = &view.cluster.provided {
+            for (node, inventory) in inventories
+                .iter()
+                .map(|(node, it)| (*node, it))
+                .chain(&cluster.readable)
+            {
+                report.add_unlisted(view, node, inventory, volumes);
+            }
+        }
         if view.cluster.nodes.is_some() && view.cluster.provided.is_none() {
             report
                 .problems
@@ -154,6 +165,31 @@ impl Report {
         self.items.iter().filter_map(usage).collect()
     }
 
+    fn add_unlisted(
+        &mut self,
+        view: &View<'_>,
+        node: &str,
+        inventory: &Inventory,
+        volumes: &[Volume],
+    ) {
+        let unlisted = inventory.unlisted(node, volumes).take(MAX_PER_WORKER);
+        // A broker backs up the copies that a restore has superseded, and reports them itself.
+        let is_ordered = matches!(view.target, Target::Ordered(_));
+        let reported = unlisted.filter(|(image, volume)| {
+            volume.is_none_or(|it| {
+                it.copy() <= Some(image.copy) || !is_ordered && !it.was_moved_from(image)
+            })
+        });
+        let names = Vec::from_iter(reported.map(|(image, _)| image.stem()));
+        if !names.is_empty() && !self.unlisted.contains_key(node) {
+            self.notices.push(format!(
+                "{node} keeps data that no PersistentVolume lists, in {}: it is not backed up, and the worker is not removed unless its loss is accepted",
+                names.join(", ")
+            ));
+            self.unlisted.insert(node.to_owned(), names);
+        }
+    }
+
     fn add(&mut self, view: &View<'_>, volume: &Volume, inventory: Option<&Inventory>) {
         let (claim, node) = (volume.claim(), &volume.node);
         let age = |key| volume.time(key).map(|it| (view.known.now - it).max(0));
@@ -163,8 +199,14 @@ impl Report {
                 Target::Ordered(_) => "the parameter restore_volumes".to_owned(),
                 target => format!("`{}`", target.command("restore --claim")),
             };
-            let what =
-                format!("{claim} has lost its data on {node}: use {restore}, or delete the claim");
+            let what = match is_missing(volume, inventory) {
+                true => format!(
+                    "{claim} has lost its data on {node}: use {restore}, or delete the claim"
+                ),
+                false => format!(
+                    "{claim} has no data, because {node} has left: use {restore} once it has a restore point, or delete the claim"
+                ),
+            };
             self.problems
                 .push(Code::Volume.problem(what).owned_by(Owner::Tenant));
             // Only the tenant can restore it, but a disk that loses files is the operator's concern.
@@ -224,6 +266,11 @@ impl Report {
             );
             self.problems.push(Code::VolumeBackup.problem(what));
         }
+        if !volume.is_bound() {
+            self.notices.push(format!(
+                "the volume {claim} is retained without a claim: bind a claim to it, or set its reclaim policy to Delete to delete its data"
+            ));
+        }
         let has_snapshots = inventory.map_or(volume.has_snapshots(), |it| {
             it.has_snapshots(&volume.location)
         });
@@ -243,10 +290,6 @@ impl Report {
                 "the volume of {claim} was restored with its data as of {}",
                 rfc3339_seconds(from_unix_seconds(from.max(0)))
             ));
-            if volume.time(LATER_CLAIM).is_some_and(|later| later > from) {
-                let taken = volume.annotation(LATER_CLAIM).unwrap_or_default();
-                self.notices.push(later_claim_notice(&claim, taken));
-            }
         }
         let image = inventory.and_then(|it| it.image(&volume.location));
         self.items.push(Item {

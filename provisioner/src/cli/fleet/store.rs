@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use broker::admin::client::{Client, ClientError};
 use broker::hosts::pool::Pool;
-use broker::state::{Dump, PresentedOrder, Recovery};
+use broker::state::{AdoptionRequest, Dump, PresentedOrder, Recovery, provided, secrets_serial};
 use broker::storage::key::Key;
 use clap::Subcommand;
 use config::broker::{BrokerConfig, PlansFile};
@@ -18,6 +18,7 @@ use daemon::output;
 use crate::cli::terminal::agreed;
 use crate::cli::{FAILED, OK};
 use crate::model::input::read_as;
+use crate::service::orders;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -53,13 +54,22 @@ pub(super) enum Command {
     ///
     /// Until then, the broker refuses to report an unknown ID as deleted.
     Resolve,
-    /// Record the clusters whose sealed orders are on standard input; stop the broker first
+    /// Record the clusters whose sealed orders are on standard input or, without the pool, on the provider's hosts; stop the broker first
     #[command(hide = true)]
     Adopt {
         /// The time of the backup that the store was just restored from, in milliseconds since 1970
         #[arg(long)]
         backup_time: Option<u64>,
+        /// Ask the provider only for this cluster
+        #[arg(long)]
+        cluster: Option<String>,
+        /// The ID of an order that counts although only a retired key proves it
+        #[arg(long)]
+        trust: Vec<String>,
     },
+    /// Print the highest serial of the platform's secrets that an order on the provider's hosts has
+    #[command(hide = true)]
+    SecretsSerial,
     /// Give an account's clusters to another account; stop the brokers first
     RenameAccount {
         /// Account that ordered the clusters
@@ -109,7 +119,24 @@ async fn execute(command: &Command, config: &BrokerConfig) -> Result<u8> {
             "This broker takes over. Check each cluster's backups with `provisioner fleet status CLUSTER`.\n".to_owned()
         }
         Command::Accept { dry_run, yes } => return accept(config, *dry_run, *yes).await,
-        Command::Adopt { backup_time } => adopt(config, *backup_time).await?,
+        Command::Adopt {
+            backup_time,
+            cluster,
+            trust,
+        } => adopt(config, *backup_time, cluster.as_deref(), trust).await?,
+        Command::SecretsSerial => {
+            super::owner::become_owner(config)?;
+            let (presented, unread) = orders::read(config, &provided::clusters(&config.provider)?)?;
+            anyhow::ensure!(
+                !presented.is_empty() || unread.is_empty(),
+                "{}",
+                unread.join("; ")
+            );
+            format!(
+                "{}\n",
+                secrets_serial(&Key::load(&config.backups.key)?, &presented)
+            )
+        }
         Command::Resolve => {
             client.resolve_store()?;
             "The broker reports unknown IDs as deleted.\n".to_owned()
@@ -144,19 +171,47 @@ async fn accept(config: &BrokerConfig, dry_run: bool, yes: bool) -> Result<u8> {
 }
 
 /// Returns the report as JSON.
-async fn adopt(config: &BrokerConfig, backup_time: Option<u64>) -> Result<String> {
-    let presented: Vec<PresentedOrder> = serde_json::from_reader(std::io::stdin().lock())?;
+async fn adopt(
+    config: &BrokerConfig,
+    backup_time: Option<u64>,
+    cluster: Option<&str>,
+    trusted: &[String],
+) -> Result<String> {
+    let mut presented: Vec<PresentedOrder> = serde_json::from_reader(std::io::stdin().lock())?;
     let recovery = open(config).await?;
-    let pool = crate::cli::pool::file_of(&config.provider).and_then(Result::ok);
-    let pool = Pool(read_as(
-        &pool.context("only clusters on the pool's hosts can be adopted")?,
-        PoolFile::parse,
-    )?);
-    let key = Key::load(&config.backups.key)?;
-    let plans = read_as(&config.plans, PlansFile::parse)?;
-    let report = recovery
-        .adopt(&presented, backup_time, &key, &plans, &pool)
-        .await?;
+    let pool = crate::cli::pool::file_of(&config.provider).transpose()?;
+    let pool = pool
+        .map(|file| read_as(&file, PoolFile::parse).map(Pool))
+        .transpose()?;
+    let mut failures = Vec::new();
+    if pool.is_none() {
+        let listed = cluster.map_or_else(
+            || provided::clusters(&config.provider),
+            |name| Ok(vec![name.to_owned()]),
+        );
+        let clusters = match listed {
+            Ok(clusters) => clusters,
+            Err(error) => {
+                failures.push(format!(
+                    "the provider does not list its clusters, so run `provisioner platform adopt CLUSTER` for each that was ordered since the backup ({error:#})"
+                ));
+                recovery.cluster_names().await?
+            }
+        };
+        let (found, unread) = orders::read(config, &clusters)?;
+        presented = found;
+        failures.extend(unread);
+    }
+    let request = AdoptionRequest {
+        presented: &presented,
+        backup_time,
+        trusted,
+        key: &Key::load(&config.backups.key)?,
+        plans: &read_as(&config.plans, PlansFile::parse)?,
+        pool: pool.as_ref(),
+    };
+    let mut report = recovery.adopt(&request).await?;
+    report.refused.extend(failures);
     Ok(serde_json::to_string(&report)?)
 }
 

@@ -265,6 +265,7 @@ pub(super) fn details(details: &Details) -> String {
             cell(it.id.as_deref().unwrap_or("-")),
             it.kept_until
                 .map(|until| format!("replaced, kept until {}", time(until)))
+                .or(it.is_kept.then(|| "kept for its data".to_owned()))
                 .or(it.down_since.map(down))
                 .unwrap_or_else(|| word(it.state))
                 + if it.replace_requested {
@@ -408,7 +409,7 @@ pub(super) fn undeleting(details: &Details) -> String {
 pub(super) fn delete_warning(details: &Details) -> String {
     let cluster = &details.summary;
     format!(
-        "This destroys the cluster {} of the tenant {} without a final backup. {}",
+        "This destroys the cluster {} of the tenant {} without a final backup of etcd. {}",
         cluster.name,
         cell(&cluster.tenant),
         match cluster.last_backup {

@@ -68,7 +68,7 @@ struct CreateArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct BackupFile {
-    /// ID of a scheduled backup or, with --identity, a file from `provisioner platform backup create` [default: the newest scheduled one]
+    /// ID of a scheduled backup or, with --identity, the recovery file or a file from `provisioner platform backup create` [default: the newest scheduled one]
     backup: Option<PathBuf>,
     /// File with a private key that decrypts that file
     #[arg(

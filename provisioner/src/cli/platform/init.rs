@@ -64,12 +64,16 @@ impl InitArgs {
             }
         });
         let (text, name) = (String::from_iter(lines), file.display());
-        PlatformSpec::parse(&text, file).map_err(|it| anyhow!(it.report()))?;
+        let spec = PlatformSpec::parse(&text, file).map_err(|it| anyhow!(it.report()))?;
         File::create_new(file)
             .and_then(|mut it| it.write_all(text.as_bytes()))
             .with_context(|| format!("cannot create {name}"))?;
+        let choice = match spec.needs_backup_choice() {
+            true => " choose one of its `backups` lines,",
+            false => "",
+        };
         Ok(format!(
-            "Wrote {name}. Edit it, and create bundle.tar. Then run `provisioner platform check`, which prints the DNS records to create."
+            "Wrote {name}. Edit it,{choice} and create bundle.tar. Then run `provisioner platform check`, which prints the DNS records to create."
         ))
     }
 }

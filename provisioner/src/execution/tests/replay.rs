@@ -11,7 +11,7 @@ use agent::protocol::{Answer, Request};
 use anyhow::{Result, anyhow};
 use config::cluster::ClusterSpec;
 
-use crate::host::environment::{CancelToken, Event};
+use crate::host::environment::CancelToken;
 use crate::host::scripted;
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
@@ -43,7 +43,6 @@ type Script = fn(&str, &dyn Fn(&str) -> usize) -> Option<Answer>;
 pub(super) struct Run {
     pub fault: Option<Fault>,
     pub result: Result<()>,
-    pub notices: Vec<String>,
     /// Each call's [`key`], and whether it succeeded.
     calls: Vec<(String, bool)>,
 }
@@ -106,7 +105,6 @@ impl Recording {
             fault.clone(),
         );
         let positions = Mutex::new(BTreeMap::new());
-        let notices = Mutex::new(Vec::new());
         let mut environment = scripted::environment(move |host, request| {
             let (key, mut calls) = (key(host, request), calls.lock().unwrap());
             let fault = planned
@@ -145,18 +143,12 @@ impl Recording {
             Ok(response?)
         });
         environment.cancel = cancel;
-        environment.events = Box::new(|event| {
-            if let Event::Notice(text) = event {
-                notices.lock().unwrap().push((*text).to_owned());
-            }
-        });
         let mut site = Site::connect(&self.spec, self.bundle.as_deref(), &environment).unwrap();
         site.add(&all_hosts().masters).unwrap();
         let result = action(&site);
         Run {
             fault: fault.map(|it| it.2),
             result,
-            notices: notices.lock().unwrap().clone(),
             calls: log.lock().unwrap().clone(),
         }
     }

@@ -18,7 +18,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Told, String> {
         Told::Waiting { what, error, .. } => [what, error].into_iter().for_each(clean),
         Told::Failed { error, .. } => *error = untrusted::message(error),
         Told::Done(Answer::Facts(facts)) => clean_facts(facts),
-        Told::Done(Answer::Held(holder)) => clean(holder),
+        Told::Done(Answer::Held(holder) | Answer::HeldBy(_, holder)) => clean(holder),
         Told::Done(_) => {}
     }
     Ok(told)

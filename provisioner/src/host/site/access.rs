@@ -92,6 +92,16 @@ impl<'a> Site<'a> {
         Ok(site)
     }
 
+    /// As [`Site::reach_masters`], but no master has to be reachable.
+    pub(crate) fn try_masters(
+        spec: &'a ClusterSpec,
+        environment: &'a Environment<'a>,
+    ) -> Result<Self> {
+        let mut site = Self::new(spec, None, environment)?;
+        site.admit(&spec.masters)?;
+        Ok(site)
+    }
+
     /// Whether `cluster.yaml` lists it under `workers`.
     pub(crate) fn is_worker(&self, host: &str) -> bool {
         self.spec.workers.iter().any(|it| it.name == host)

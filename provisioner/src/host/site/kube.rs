@@ -145,6 +145,20 @@ impl<'a> Kube<'a> {
             .map(drop)
     }
 
+    /// As [`Kube::patch`], for an object's status.
+    pub(crate) fn patch_status(
+        self,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+        status: &Value,
+    ) -> Result<()> {
+        let path = kube::path(resource, Some(namespace)) + &kube::segment(name) + "/status";
+        let patch = json!({"status": status});
+        self.call(Call::Patch(path, patch), COMMAND_SECONDS)
+            .map(drop)
+    }
+
     /// Starts to delete objects, and returns whether there were any.
     pub(crate) fn delete<T>(self, selection: &Selection<T>) -> Result<bool> {
         self.delete_with(selection, &[])

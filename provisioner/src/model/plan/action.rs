@@ -124,10 +124,12 @@ pub(crate) enum PlatformChange {
     },
     /// The records and leases of the clusters that were ordered or changed after the backup are read from their masters.
     AdoptClusters {
-        /// The pool's hosts, each with the broker's login.
-        hosts: Vec<(Host, Login)>,
+        /// The pool's hosts, each with the broker's login. With another provider, the broker finds the masters itself.
+        pool: Option<Vec<(Host, Login)>>,
         /// The time of the backup, in seconds since 1970.
         since: u64,
+        /// The IDs of the orders that count although only a retired key proves them; `None` if the operator has not decided.
+        trusted: Option<Vec<String>>,
         /// The broker's public key.
         key: String,
     },

@@ -103,7 +103,7 @@ pub(crate) const PACKAGES: [Package; 9] = [
     Package {
         name: "btrfs-progs",
         program: Some("mkfs.btrfs"),
-        purpose: "restore points of volumes, and backups that do not pause their writes",
+        purpose: "volumes with backups",
         is_in_user_data: true,
         need: |view, roles| {
             feature_if(roles.has("storage") && view.stack.supports_volume_snapshots)

@@ -163,6 +163,7 @@ impl Phase {
                 "kube-controller-manager",
                 "kube-scheduler",
                 "ingress-guard",
+                "backup-copy",
                 "backup",
             ],
             Self::Workers => &[
@@ -176,6 +177,7 @@ impl Phase {
                 "kubelet",
                 "kube-proxy",
                 "storage",
+                "backup-copy",
             ],
             Self::AddOns => &["gateway"],
             Self::Mesh => &["linkerd"],

@@ -11,6 +11,7 @@ use super::{ClusterPart, View};
 use crate::model::catalog::{Entry, Source, VolumeBackup};
 use crate::model::kube::Pod;
 use crate::model::state::ClusterState;
+use crate::model::target::Target;
 
 /// A volume that gets another copy.
 #[derive(Clone, Debug)]
@@ -27,8 +28,6 @@ pub(crate) enum Origin {
     /// The volume's current worker.
     Worker,
     Backup(Arc<VolumeBackup>, Box<Entry>),
-    /// It is on the target already, where it moved after the restored etcd snapshot was taken.
-    Present(Image),
 }
 
 /// The result of placing some transfers.
@@ -121,7 +120,6 @@ impl Transfer {
         match &self.from {
             Origin::Worker => Source::of(&self.volume).image_size(0),
             Origin::Backup(_, entry) => entry.source.image_size(entry.bytes),
-            Origin::Present(_) => 0,
         }
     }
 
@@ -180,7 +178,12 @@ pub(crate) fn departures(view: &View<'_>, cluster: &ClusterPart) -> BTreeMap<Str
         let transfers = volumes(view)
             .filter(|it| it.node == *host)
             .filter_map(|it| match view.abandoned.contains(host) {
-                true if cluster.accepted_losses.contains(&it.claim()) => None,
+                // A tenant accepts only the loss of what can be neither moved nor restored.
+                true if cluster.accepted_losses.contains(&it.claim())
+                    && !matches!(view.target, Target::Ordered(_)) =>
+                {
+                    None
+                }
                 true => Transfer::rescue(it, cluster.readable.get(host), cluster.backup.as_ref()),
                 false => (!cluster.is_given_up(it)).then(|| Transfer::new(it, Origin::Worker)),
             });

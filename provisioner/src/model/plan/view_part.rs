@@ -70,6 +70,8 @@ pub(crate) struct PlatformRun {
     pub marker: String,
     /// When the backup was taken, in seconds since 1970.
     pub backup_time: u64,
+    /// The IDs of the orders that count although only a retired key proves them; `None` if the operator has not decided.
+    pub trusted_orders: Option<Vec<String>>,
     /// Leased hosts of the pool that are up, and reject the broker.
     pub locked_out: BTreeSet<String>,
     /// Clean hosts of the pool that were enrolled, but reject the broker.

@@ -1,12 +1,16 @@
 //! Backups that masters take by themselves.
 
-use agent::component::{Component, File};
-use agent::layout;
+use agent::component::{Authority, Certificate, Component, File, Shared};
+use agent::{backup_copy, layout};
+use config::cluster::{ClusterSpec, Host};
+use config::ports::BACKUP_COPY;
 
-use super::{Context, empty, item, live, unit, unit_file};
+use super::unit::CommandLine;
+use super::{Context, at, client, empty, item, live, shared, unit, unit_file};
 
 const CLUSTER: &str = "/etc/gatehouse/cluster.yaml";
-const RECIPIENTS: &str = "/etc/gatehouse/backup.pub";
+/// The public keys to which a master encrypts its backups.
+pub const RECIPIENTS: &str = "/etc/gatehouse/backup.pub";
 /// The unit that starts them.
 pub const TIMER: &str = "gatehouse-backup.timer";
 /// The stem of the units that take restore points in between.
@@ -15,6 +19,10 @@ const POINTS: &str = "gatehouse-volume-backup";
 pub const FOLDER: &str = "/var/backups/gatehouse";
 /// Touched after each scheduled backup that succeeds.
 pub const STAMP: &str = "/var/lib/etcd/last-backup";
+/// Touched whenever the second copy has all of this master's backups.
+pub const COPY_STAMP: &str = "/var/lib/etcd/last-backup-copy";
+/// The stem of the units that send that copy.
+const COPY: &str = "gatehouse-backup-copy";
 
 /// Fails if the provisioner `$1` cannot parse the cluster file `$2`. Not every release has `check`, but each parses the cluster
 /// file before it opens the recipients file.
@@ -36,15 +44,24 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "{program} backup create --here {} --file {CLUSTER} --recipients {RECIPIENTS} {destination}",
         context.host.name
     );
-    let service = service("Backup of the cluster", &start);
     let stack = context.stack;
+    let holder = copy_holder(context.spec, context.host).filter(|_| stack.copies_backups);
+    // Also after a failure, which may concern only one volume.
+    let then_copy =
+        holder.map(|_| format!("ExecStopPost=-/bin/systemctl start --no-block {COPY}.service\n"));
+    let then_copy = then_copy.unwrap_or_default();
+    let service = service("Backup of the cluster", &start) + &then_copy;
     let points = backup.map(|it| it.volumes_every.as_secs());
     let points = points.filter(|it| {
         (1..every).contains(it) && stack.has_storage() && stack.supports_volume_snapshots
     });
-    let wants = points
-        .map(|_| format!("Wants={POINTS}.timer\n"))
-        .unwrap_or_default();
+    let timers = [points.map(|_| POINTS), holder.map(|_| COPY)];
+    let wants = String::from_iter(
+        timers
+            .iter()
+            .flatten()
+            .map(|stem| format!("Wants={stem}.timer\n")),
+    );
     let timer = format!(
         "[Unit]\n\
          Description=Backups of the cluster\n\
@@ -98,12 +115,99 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         component.files.extend([
             unit_file(
                 &format!("{POINTS}.service"),
-                self::service("Restore point of the volumes", &start),
+                self::service("Restore point of the volumes", &start) + &then_copy,
             ),
             unit_file(&format!("{POINTS}.timer"), timer),
         ]);
     }
+    component.files.extend(
+        holder
+            .into_iter()
+            .flat_map(|holder| copy_units(context.spec, holder)),
+    );
     component
+}
+
+/// The host that stores the second copy of a master's backups: the next master, or else the first worker.
+#[must_use]
+pub fn copy_holder<'a>(spec: &'a ClusterSpec, master: &Host) -> Option<&'a Host> {
+    match &spec.masters[..] {
+        [_] => spec.workers.first(),
+        masters => {
+            let position = masters.iter().position(|it| it.name == master.name)?;
+            masters.get((position + 1) % masters.len())
+        }
+    }
+}
+
+/// The server on a host that stores a second copy.
+pub(crate) fn copy_server(context: &Context<'_>) -> Option<Component> {
+    let (spec, stack, host) = (context.spec, context.stack, context.host);
+    let mut holders = spec
+        .masters
+        .iter()
+        .filter_map(|master| copy_holder(spec, master));
+    if !stack.copies_backups || holders.all(|holder| holder.name != host.name) {
+        return None;
+    }
+    let command = CommandLine::new(stack, stack.agent())
+        .word("backup-copy-server")
+        .flag("listen", at(host.address, BACKUP_COPY));
+    let writable = format!("ReadWritePaths={}", backup_copy::DIRECTORY);
+    let own = [&*writable, "Nice=10", "IOSchedulingClass=idle"];
+    let service = unit::service(
+        "Second copy of a master's backups",
+        "",
+        &command,
+        &[&own, unit::CONFINED],
+    );
+    let user = format!("gatehouse:backup-copy:{}", host.name);
+    Some(Component {
+        files: vec![
+            item(stack.agent()),
+            shared(Shared::AuthorityCertificate(Authority::Cluster)),
+            unit_file(backup_copy::UNIT, service),
+        ],
+        certificates: vec![Certificate {
+            names: vec![host.address.to_string()],
+            server: true,
+            client: false,
+            ..client(backup_copy::IDENTITY, Authority::Cluster, &user, None)
+        }],
+        commands: vec![
+            ["install", "-d", "-m700", backup_copy::DIRECTORY]
+                .map(str::to_owned)
+                .into(),
+        ],
+        unit: Some(backup_copy::UNIT),
+        ready: Some(unit::active(backup_copy::UNIT)),
+        ..empty("backup-copy")
+    })
+}
+
+/// Each backup starts the service, and the timer repeats a copy that has failed.
+fn copy_units(spec: &ClusterSpec, holder: &Host) -> [File; 2] {
+    let start = format!(
+        "{} backup send-copy {} {}",
+        layout::program("provisioner"),
+        spec.name,
+        at(holder.address, BACKUP_COPY)
+    );
+    // A worker could otherwise keep the transfer open for ever. The next one continues where it has stopped.
+    let service = service("Second copy of the backups", &start) + "TimeoutStartSec=6h\n";
+    let timer = format!(
+        "[Unit]\n\
+         Description=Second copy of the backups\n\
+         PartOf={TIMER}\n\
+         \n\
+         [Timer]\n\
+         OnActiveSec=10min\n\
+         OnUnitInactiveSec=15min\n"
+    );
+    [
+        unit_file(&format!("{COPY}.service"), service),
+        unit_file(&format!("{COPY}.timer"), timer),
+    ]
 }
 
 fn service(description: &str, start: &str) -> String {

@@ -7,6 +7,12 @@ use config::ports::{API_SERVER, ETCD_CLIENT};
 use super::unit::{self, CommandLine};
 use super::{Context, api_answers, at, authority, empty, item, live, shared, unit_file};
 
+/// The component of the balancer to the API servers.
+pub(crate) const NAME: &str = "masters";
+
+/// Its unit.
+pub(crate) const UNIT: &str = "gatehouse-masters.service";
+
 /// The API servers, one a line.
 const API_SERVERS: &str = "/etc/gatehouse/api-servers";
 
@@ -37,7 +43,7 @@ pub(super) fn api_servers(context: &Context<'_>) -> Component {
             file(context, API_SERVERS, API_SERVER),
             shared(Shared::AuthorityCertificate(Authority::Cluster)),
             unit_file(
-                "gatehouse-masters.service",
+                UNIT,
                 unit::service(
                     "The way to the cluster's API servers",
                     "",
@@ -46,10 +52,10 @@ pub(super) fn api_servers(context: &Context<'_>) -> Component {
                 ),
             ),
         ],
-        unit: Some("gatehouse-masters.service"),
+        unit: Some(UNIT),
         ready: Some(api_answers()),
         interrupts: Some("this worker's connections to the masters"),
-        ..empty("masters")
+        ..empty(NAME)
     }
 }
 

@@ -115,6 +115,7 @@ pub(super) fn relay(context: &Context<'_>) -> Component {
         ..empty(NAME)
     };
     if let Some(login) = &spec.broker_login {
+        // In this order, so that the API server never fetches older keys than its configuration stands for.
         component.files.extend([
             text(BROKER_KEYS, format!("{:#}\n", key_set(login))),
             text(

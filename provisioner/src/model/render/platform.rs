@@ -105,6 +105,8 @@ pub(crate) struct Source {
     pub(crate) has_replication: bool,
     /// Whether it has [`Capability::SecretsSerial`](linking::capability::Capability::SecretsSerial).
     pub(crate) has_secrets_serial: bool,
+    /// Whether it adopts clusters on hosts that are not the pool's.
+    pub(crate) has_provider_adoption: bool,
 }
 
 /// Never its secrets.
@@ -225,15 +227,10 @@ impl Platform {
     /// `None`: any source.
     fn registry_sources(&self) -> Option<Vec<IpRange>> {
         let spec = &self.source.spec;
-        let private = || {
-            PRIVATE
-                .map(|it| IpRange::parse(it).expect("a valid range"))
-                .into()
-        };
         let mut sources: Vec<IpRange> = spec
             .registry_from
             .clone()
-            .or_else(|| self.record.has_private_registry.then(private))?;
+            .or_else(|| self.record.has_private_registry.then(private_networks))?;
         let pool = spec
             .pool
             .iter()
@@ -427,4 +424,9 @@ fn merged(own: &Value, generated: Value) -> Value {
             .collect(),
         (_, generated) => generated,
     }
+}
+
+/// Where the clusters' hosts are, unless `registry_from` says otherwise.
+pub(crate) fn private_networks() -> Vec<IpRange> {
+    Vec::from(PRIVATE.map(|it| IpRange::parse(it).expect("a valid range")))
 }

@@ -1,6 +1,7 @@
 //! The storage controller of a worker.
 
 use agent::component::{Authority, Certificate, Component, Shared, Trace};
+use agent::layout;
 use agent::storage::volume::{IDENTITY, KUBECONFIG, ROOT};
 use config::ports::VOLUME_EXPORT;
 
@@ -21,13 +22,21 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         command = command.flag("listen", at(host.address, VOLUME_EXPORT));
     }
     // kubelet must see its mounts, so it gets no mount namespace. A resize or a thaw in progress outlives it.
-    let own = [
+    let mut own = vec![
         "KillMode=process",
         "NoNewPrivileges=yes",
         "RuntimeDirectory=gatehouse-storage",
         "RuntimeDirectoryPreserve=restart",
         super::OUTLIVES_PODS,
     ];
+    let unmount = format!(
+        "ExecStopPost=-{} storage-shutdown",
+        layout::program(context.stack.agent())
+    );
+    if context.stack.supports_volume_quota {
+        command = command.flag("backup-quota", context.spec.volume_backups.quota);
+        own.push(&unmount);
+    }
     Component {
         files: vec![
             item(context.stack.agent()),

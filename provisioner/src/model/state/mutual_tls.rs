@@ -88,10 +88,12 @@ impl Decision {
         let is_announced = routers
             .routes()
             .any(|it| it.host == own && it.client_certificate);
-        let reached = recorded.unwrap_or(if is_announced {
-            Stage::Announced
-        } else {
-            Stage::Off
+        let fits_enforced =
+            routers.doubt(spec).is_none() && routers.broken_by(Stage::Enforced).next().is_none();
+        let reached = recorded.unwrap_or(match (is_announced, fits_enforced) {
+            (true, true) => Stage::Enforced,
+            (true, false) => Stage::Announced,
+            (false, _) => Stage::Off,
         });
         let is_new = spec.hosts().all(|(_, host)| {
             facts

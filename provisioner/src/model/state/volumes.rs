@@ -129,6 +129,38 @@ mod tests {
     }
 
     #[test]
+    fn a_retained_image_counts_among_its_workers_claims() {
+        use agent::storage::volume::Volume as Provided;
+        let objects = [
+            ("bound", "Bound", "Delete"),
+            ("retained", "Released", "Retain"),
+            ("deleted", "Released", "Retain"),
+            ("reclaimed", "Released", "Delete"),
+        ]
+        .map(|(name, phase, policy)| {
+            let claim = json!({"namespace": "shop", "name": name, "uid": "1"});
+            let spec = json!({"claimRef": claim, "persistentVolumeReclaimPolicy": policy});
+            let mut object = Provided::new(name, "w1", 0, 1 << 30, spec).object;
+            object["status"]["phase"] = phase.into();
+            object["metadata"]["deletionTimestamp"] = json!((name == "deleted").then_some("now"));
+            object
+        });
+        let state = crate::model::state::ClusterState {
+            nodes: Some(BTreeMap::new()),
+            volumes: Some(objects.iter().filter_map(Volume::parse).collect()),
+            provided: Some(objects.iter().filter_map(Provided::parse).collect()),
+            ..crate::model::state::ClusterState::parse(&[])
+        };
+        let claims = |host| {
+            state
+                .bound_claims(config::roles::Role::Worker, host)
+                .unwrap()
+        };
+        assert_eq!(claims("w1"), ["shop/bound", "retained", "deleted"]);
+        assert!(claims("w2").is_empty());
+    }
+
+    #[test]
     fn a_volume_is_on_every_host_that_may_have_its_data() {
         let node = |disk: &str| Node {
             labels: [("disk", disk), ("zone", "a")]

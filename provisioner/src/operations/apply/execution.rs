@@ -100,6 +100,7 @@ impl Reconciler<'_> {
             }
             approval => approval.map(|()| (plan, view.hosts_to_reset()))?,
         };
+        wanted.save_backup_key(view, environment)?;
         platform::run_marker::write(site, view)?;
         options.platform.announce(site, view, &plan);
         write_inventory(environment, view)?;

@@ -44,6 +44,8 @@ pub struct Options {
     pub(crate) is_logged: bool,
     /// Where lost data comes from.
     pub backup: Option<PlatformBackup>,
+    /// The IDs of the orders that a restore adopts although only a retired key proves them. With `None`, such an order stops it.
+    pub trusted_orders: Option<Vec<String>>,
     /// Edge hosts to remove without a connection to them.
     #[deprecated(since = "0.3.0", note = "use `ApplyOptions::departures`")]
     pub abandon: BTreeSet<String>,
@@ -117,6 +119,10 @@ impl Options {
         let started = pending::started_file(view, &record);
         let holder = &site.environment.holder;
         let mut reviewed = self.review(&source, &record, started, usage.as_ref(), holder);
+        let is_new = self.backup.is_none() && state::recorded(view)?.is_none();
+        reviewed
+            .problems
+            .extend(missing_backups(&source).filter(|_| is_new));
         // Later rounds list the same changes, and need no other serial.
         request.changes_access |= !self.is_logged && self.leaves_out_access(&reviewed.changes);
         if let Some((broker, usage)) = broker.zip(usage.as_ref()).filter(|_| !self.has_run) {
@@ -167,6 +173,7 @@ impl Options {
                 .unwrap_or(0),
             keys: header.map(|it| it.keys).unwrap_or_default(),
             skip: self.skip.clone(),
+            trusted_orders: self.trusted_orders.clone(),
             leader: fleet.and_then(|it| Some(it.infrastructure.leader()?.to_owned())),
             without: self.without.clone(),
             ..reviewed
@@ -371,6 +378,14 @@ impl Options {
     }
 }
 
+/// What stops the first `apply` of a platform whose only disk would have the only copy of everything.
+pub(crate) fn missing_backups(source: &Source) -> Option<Problem> {
+    let what = "a new platform with a single broker needs off-site backups, because one disk would have the only copy of the clusters' backups: \
+                set `backups`, or write `backups: none`";
+    let is_missing = source.spec.needs_backup_choice();
+    is_missing.then(|| Code::Configuration.at("backups", true, what))
+}
+
 fn backup_key() -> String {
     KeyPair::generate().identity.to_string()
 }
@@ -383,6 +398,21 @@ mod tests {
     fn source(accounts: &str) -> std::sync::Arc<Source> {
         let example = include_str!("../../../../config/examples/platform.yaml");
         source_of(&format!("{example}accounts: [{accounts}]\n"))
+    }
+
+    #[test]
+    fn a_single_broker_needs_backups_or_the_word_none() {
+        let example = include_str!("../../../../config/examples/platform.yaml");
+        let is_refused = |old: &str, new: &str| {
+            missing_backups(&source_of(&example.replace(old, new))).is_some_and(|it| it.fatal)
+        };
+        let second_host = "10.0.0.11}\n  - {name: edge-2, address: 10.0.0.12}\n";
+        assert!(is_refused("", ""));
+        assert!(!is_refused("#backups: none", "backups: none"));
+        assert!(!is_refused("#backups: {", "backups: {"));
+        assert!(!is_refused("10.0.0.11}\n", second_host));
+        let one_broker = format!("{second_host}internal: [{{name: core, address: 10.0.1.11}}]\n");
+        assert!(is_refused("10.0.0.11}\n", &one_broker));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use broker::model::record::Phase;
 use config::broker::PlansFile;
 use config::platform::OffsiteBackups;
 use daemon::timestamp::{rfc3339, unix_seconds};
+use serde::Deserialize as _;
 
 use crate::backup::platform::offsite::{
     Content, FROZEN, HEADER, Ledger, Origin, Repository, STAGE,
@@ -82,7 +83,7 @@ pub(crate) fn run() -> Result<bool> {
     let Some(config) = config.filter(|_| is_behind || is_due(&state, changed, fleet.now)) else {
         return Ok(false);
     };
-    let mut ledger: Ledger = serde_json::from_value(state.ledger.take()).unwrap_or_default();
+    let mut ledger = ledger(&state);
     let result = take(config, &client, &mut ledger, fleet.now);
     state.damaged = ledger.last_replacement();
     state.ledger = serde_json::to_value(ledger)?;
@@ -105,11 +106,19 @@ fn origin(record: &Record) -> Origin {
     }
 }
 
-/// Whether a rotation, a restore or a rebuild of etcd has been completed since the last scheduled backup. Pure.
+/// Whether a rotation, a restore or a rebuild of etcd has been completed since the last scheduled backup.
 pub(super) fn is_behind(state: &OffsiteBackup, record: &Record) -> bool {
     let current = origin(record);
-    let ledger: Ledger = serde_json::from_value(state.ledger.clone()).unwrap_or_default();
-    !current.is_rotating && !record.is_restoring && ledger.origin != current
+    !current.is_rotating && !record.is_restoring && ledger(state).origin != current
+}
+
+/// An unreadable ledger must not stop the backups.
+fn ledger(state: &OffsiteBackup) -> Ledger {
+    let ledger = Option::<Ledger>::deserialize(&state.ledger).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the ledger of the off-site backups, so it starts again");
+        None
+    });
+    ledger.unwrap_or_default()
 }
 
 /// On the operator's machine: waits for the backup that follows a rotation or a recovery. The timer takes it in any case, so a

@@ -12,6 +12,7 @@ use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use serde::Serialize;
 
 use super::{Wanted, installed, scheduled};
+use crate::backup::platform::BACKUPS;
 use crate::checks::health::{self, delegation};
 use crate::host::environment::Environment;
 use crate::host::site::Site;
@@ -32,6 +33,7 @@ use crate::planning::survey::platform::pending::{PendingWork, RunMarker, Situati
 /// Covers the first certificate from an ACME CA.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The name of the query for a host's version of Gatehouse.
+const FREE_SPACE: &str = "free-space";
 const VERSION: &str = "gatehouse-version";
 
 /// It serializes to the output of `provisioner platform status --json`.
@@ -190,9 +192,11 @@ fn inspect(
         site.spec.dns.zone
     ));
     let version = words(&format!("{PROVISIONER} --version"));
+    let free_space = words(&format!("df --block-size=1 --output=avail {BACKUPS}/"));
     let found = wanted.look_at_platform(
         site,
         &[
+            (FREE_SPACE.to_owned(), Call::Command(free_space)),
             ("probe".to_owned(), Call::Command(probe)),
             (VERSION.to_owned(), Call::Command(version)),
             (FLEET.to_owned(), Call::Command(fleet_query())),
@@ -214,6 +218,10 @@ fn inspect(
     }));
     for (status, seen) in hosts.iter_mut().zip(&view.hosts) {
         status.problems.extend(problems(&platform, seen));
+        // The backups may have a file system of their own. A host without a broker has no such directory.
+        let free = seen.facts.answer(FREE_SPACE);
+        let free = free.and_then(|output| output.lines().last()?.trim().parse().ok());
+        status.free_bytes = free.unwrap_or(status.free_bytes);
     }
     for host in &mut hosts {
         let has_router = platform
@@ -414,7 +422,7 @@ fn backup_problem(state: Option<&OffsiteBackup>, is_scheduled: bool, now: u64) -
     let advice = if is_scheduled {
         "see the journal of gatehouse-offsite-backup on the leader"
     } else {
-        "set `backups`"
+        "give `backups` a repository"
     };
     match state.and_then(|it| it.taken) {
         _ if state.is_some_and(|it| it.is_recent(now)) => None,

@@ -193,7 +193,7 @@ fn accept_existing(
     name: &str,
     requested: Option<u64>,
 ) -> Result<(), Error> {
-    let copy = format!("{}/{name}", claim.split('/').next().unwrap_or_default());
+    let copy = format!("{}/{name}", super::new_claim::namespace_of_copy(claim));
     let restored = placement::volumes(view)
         .find(|it| it.claim() == copy)
         .and_then(|it| it.time(RESTORED));

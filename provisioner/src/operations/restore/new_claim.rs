@@ -2,8 +2,12 @@
 
 use std::time::SystemTime;
 
-use agent::storage::volume::{self, RESTORED_FROM, Volume};
+use agent::storage::jobs::Job;
+use agent::storage::volume::{
+    self, BACKUP, CLASS_WITHOUT_BACKUP, Location, RESTORED_FROM, Store, Volume,
+};
 use anyhow::{Context as _, Result, bail};
+use deletion::{CopyLocation, Reason};
 use serde_json::{Value, json};
 
 use crate::host::site::Site;
@@ -22,14 +26,14 @@ pub(super) fn new_volume(
     entry: &Entry,
     name: &str,
 ) -> Result<Option<Volume>> {
-    let namespace = entry.source.claim.split_once('/').map(|it| it.0);
-    let Some(namespace) = namespace.filter(|_| volume::is_name(name)) else {
+    let namespace = namespace_of_copy(&entry.source.claim);
+    if !volume::is_name(name) {
         bail!(Error::Invalid(format!(
             "{} cannot be restored as {}: use the name of a claim, without a namespace",
             entry.source.claim,
             config::error::quoted(name)
         )));
-    };
+    }
     if entry.source.claim == format!("{namespace}/{name}")
         && find_claim(site, namespace, name)?
             .is_some_and(|it| it["metadata"]["annotations"][RESTORED_FROM].is_null())
@@ -70,62 +74,153 @@ pub(super) fn new_volume(
     };
     // The UID follows once the claim exists.
     let reference = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name, "uid": "0"});
-    let mut spec = json!({
-        "claimRef": reference,
-        "accessModes": ["ReadWriteOnce"],
-        "storageClassName": CLASS,
-        "persistentVolumeReclaimPolicy": "Delete",
-    });
     let claim = format!("{namespace}/{name}");
-    if let Some(definition) = definition(entry, &claim) {
-        spec["accessModes"] = json!(definition.access_modes);
-        spec["storageClassName"] = json!(definition.class);
-        spec["persistentVolumeReclaimPolicy"] = json!(definition.reclaim_policy);
-    }
+    let mut spec = volume_spec(definition(entry, &claim));
+    spec["claimRef"] = reference;
     // The old worker is known to suit the deleted claim's pod.
     let preferred = if entry.source.claim == claim {
         &entry.source.node
     } else {
         ""
     };
-    Ok((!exists(&volume)).then(|| {
-        Volume::new(
-            &volume,
-            preferred,
-            0,
-            entry.source.image_size(entry.bytes),
-            spec,
-        )
-    }))
+    if exists(&volume) {
+        return Ok(None);
+    }
+    let size = entry.source.image_size(entry.bytes);
+    let mut volume = Volume::new(&volume, preferred, 0, size, spec);
+    let quota = view.spec.volume_backups.quota;
+    if entry.source.claim != claim && exclude_beyond(quota, &mut volume, placement::volumes(view)) {
+        site.environment.notice(&format!(
+            "warning: {claim} does not fit into the backup quota, so it gets the storage class {CLASS_WITHOUT_BACKUP}"
+        ));
+    }
+    Ok(Some(volume))
 }
 
-/// Creates the claim first, which takes its name and lets an interrupted restore resume.
-pub(super) fn add(site: &Site<'_>, mut transfer: Transfer) -> Result<()> {
+/// A volume without a claim goes by its own name, and has no namespace.
+pub(super) fn namespace_of_copy(claim: &str) -> &str {
+    claim.split_once('/').map_or("default", |it| it.0)
+}
+
+/// Takes a copy out of the backups if it would exceed their quota, and returns whether it does. A refusal would withhold its data.
+fn exclude_beyond<'a>(
+    quota: u64,
+    copy: &mut Volume,
+    others: impl Iterator<Item = &'a Volume>,
+) -> bool {
+    let protected = others.filter(|it| it.is_wanted() && it.is_backed_up());
+    let exceeds = protected
+        .map(|it| it.capacity)
+        .fold(copy.capacity, u64::saturating_add)
+        > quota;
+    if exceeds {
+        copy.object["spec"]["storageClassName"] = json!(CLASS_WITHOUT_BACKUP);
+        copy.object["metadata"]["annotations"][BACKUP] = json!("false");
+    }
+    exceeds
+}
+
+/// The part of a PersistentVolume's spec that comes from its claim and its class.
+pub(super) fn volume_spec(definition: Option<&ClaimDefinition>) -> Value {
+    match definition {
+        Some(it) => json!({
+            "accessModes": it.access_modes,
+            "storageClassName": it.class,
+            "persistentVolumeReclaimPolicy": it.reclaim_policy,
+        }),
+        None => json!({
+            "accessModes": ["ReadWriteOnce"],
+            "storageClassName": CLASS,
+            "persistentVolumeReclaimPolicy": "Delete",
+        }),
+    }
+}
+
+/// A PersistentVolumeClaim that binds only to this volume.
+pub(super) fn claim_object(
+    namespace: &str,
+    name: &str,
+    volume: &Volume,
+    definition: Option<&ClaimDefinition>,
+) -> Value {
+    let mut spec = json!({
+        "accessModes": volume.object["spec"]["accessModes"],
+        "storageClassName": volume.object["spec"]["storageClassName"],
+        "volumeName": volume.name(),
+        "resources": {"requests": {"storage": volume::to_quantity(volume.capacity)}},
+    });
+    let mut metadata = json!({"namespace": namespace, "name": name});
+    if let Some(definition) = definition {
+        metadata["labels"] = json!(definition.labels);
+        metadata["annotations"] = json!(definition.annotations);
+        // A claim that was waiting to grow would not bind to the smaller volume.
+        if volume::quantity(&definition.request)
+            .is_some_and(|bytes| bytes <= volume.capacity as f64)
+        {
+            spec["resources"]["requests"]["storage"] = json!(definition.request);
+        }
+    }
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
+}
+
+/// Creates a claim with its data. An interrupted restore leaves the claim and resumes with it, and a failed one deletes it.
+pub(super) fn add(site: &Site<'_>, transfer: Transfer) -> Result<()> {
+    let Err(error) = create(site, transfer.clone()) else {
+        return Ok(());
+    };
+    if !site.environment.cancel.is_cancelled()
+        && let Err(cause) = discard(site, &transfer)
+    {
+        site.environment.notice(&format!(
+            "warning: cannot clean up after the restore of {} ({cause:#}): repeat it, or delete the claim if it is Pending",
+            transfer.volume.claim()
+        ));
+    }
+    Err(error)
+}
+
+/// Deletes the claim and the staged copy of a volume that never got its PersistentVolume.
+fn discard(site: &Site<'_>, Transfer { volume, to, .. }: &Transfer) -> Result<()> {
+    let kube = site.kube();
+    let object = kube::names("persistentvolumes").name(volume.name());
+    if kube.get(&object)?.is_some() {
+        return Ok(());
+    }
+    let [namespace, name] = ["namespace", "name"].map(|it| volume.claim_field(it));
+    if find_claim(site, namespace, name)?
+        .is_some_and(|it| it["spec"]["volumeName"] == volume.name())
+    {
+        let claim = kube::names("persistentvolumeclaims")
+            .namespace(namespace)
+            .name(name);
+        kube.delete(&claim)?;
+    }
+    for image in site.inventory(to)?.images {
+        if image.volume == volume.name() && image.is_staged {
+            let location = Location {
+                volume: image.volume,
+                store: Store::Image(image.copy),
+            };
+            let reason = Reason::VerifiedCopy(CopyLocation::Original);
+            site.storage::<()>(to, &Job::DeleteCopy(location, reason))?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates the claim first, which takes its name.
+fn create(site: &Site<'_>, mut transfer: Transfer) -> Result<()> {
     let volume = &transfer.volume;
     let [namespace, name] = ["namespace", "name"].map(|it| volume.claim_field(it));
     let taken = transfer.rollback().map(|it| it.1).unwrap_or_default();
     if find_claim(site, namespace, name)?.is_none() {
-        let mut spec = json!({
-            "accessModes": volume.object["spec"]["accessModes"],
-            "storageClassName": volume.object["spec"]["storageClassName"],
-            "volumeName": volume.name(),
-            "resources": {"requests": {"storage": volume::to_quantity(volume.capacity)}},
-        });
-        let mut metadata = json!({"namespace": namespace, "name": name});
-        if let Origin::Backup(_, entry) = &transfer.from
-            && let Some(definition) = definition(entry, &volume.claim())
-        {
-            metadata["labels"] = json!(definition.labels);
-            metadata["annotations"] = json!(definition.annotations);
-            // A claim that was waiting to grow would not bind to the smaller volume.
-            if volume::quantity(&definition.request)
-                .is_some_and(|bytes| bytes <= volume.capacity as f64)
-            {
-                spec["resources"]["requests"]["storage"] = json!(definition.request);
-            }
-        }
-        metadata["annotations"][RESTORED_FROM] = json!(taken);
-        site.kube().create(&[json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})])?;
+        let definition = match &transfer.from {
+            Origin::Backup(_, entry) => definition(entry, &volume.claim()),
+            Origin::Worker => None,
+        };
+        let mut claim = claim_object(namespace, name, volume, definition);
+        claim["metadata"]["annotations"][RESTORED_FROM] = json!(taken);
+        site.kube().create(&[claim])?;
     }
     let annotation = json!({"metadata": {"annotations": {RESTORED_FROM: taken}}});
     site.kube()
@@ -155,4 +250,28 @@ pub(super) fn find_claim(site: &Site<'_>, namespace: &str, name: &str) -> Result
             .namespace(namespace)
             .name(name),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_that_exceeds_the_quota_is_not_bound_in_the_protected_class() {
+        let volume = |name| {
+            let mut spec = volume_spec(None);
+            spec["claimRef"] = json!({"uid": name});
+            Volume::new(name, "w1", 0, 600, spec)
+        };
+        let original = volume("original");
+        for (quota, class) in [(1200, CLASS), (1199, CLASS_WITHOUT_BACKUP)] {
+            let mut copy = volume("copy");
+            exclude_beyond(quota, &mut copy, [&original].into_iter());
+            assert_eq!(copy.is_backed_up(), class == CLASS);
+            assert_eq!(
+                claim_object("shop", "copy", &copy, None)["spec"]["storageClassName"],
+                class
+            );
+        }
+    }
 }

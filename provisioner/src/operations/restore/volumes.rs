@@ -8,10 +8,13 @@ use agent::protocol::Request;
 use agent::storage::volume::{Inventory, STATIC_ROOT, Volume};
 use anyhow::{Context as _, Result, bail};
 
+use super::corrections::{self, Correction, Evidence, Registration};
+use super::objects;
 use crate::backup::restic::Restic;
 use crate::host::site::Site;
 use crate::model::catalog::{Entry, Source, VolumeBackup};
 use crate::model::error::Error;
+use crate::model::kube;
 use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
 use crate::operations::backup::verify_volumes;
@@ -35,7 +38,11 @@ pub enum RestoredVolumes {
 pub(super) struct Recovery<'a> {
     pub wanted: &'a Wanted,
     pub backup: Option<Arc<VolumeBackup>>,
+    /// The newest restore points, which say what has happened to the volumes since the backup.
+    pub newest: Vec<Entry>,
     pub choice: RestoredVolumes,
+    /// Whether only masters were lost.
+    pub are_disks_intact: bool,
     pub undo: UndoPolicy,
 }
 
@@ -81,19 +88,60 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Makes objects that were saved at this time describe the volumes as they are now. A failure does not stop other corrections.
+    ///
+    /// A volume whose claim cannot be created is left for another attempt, or registered as Released in the `last` one.
+    pub(super) fn correct_objects(&self, site: &Site<'_>, saved: u64, last: bool) -> Result<()> {
+        let kube = site.kube();
+        let (volumes, claims) = (kube.volumes()?, kube.list(&kube::objects(objects::CLAIMS))?);
+        let namespaces = kube.list(&kube::names("namespaces"))?.into_iter();
+        let mut evidence = Evidence {
+            saved,
+            volumes: &volumes,
+            claims: &claims,
+            terminating_namespaces: namespaces
+                .filter_map(|it| it.is_terminating.then_some(it.name))
+                .collect(),
+            newest: &self.newest,
+            restorable: self.backup.as_ref().map_or(&[], |it| &it.catalog.volumes),
+            are_disks_intact: self.are_disks_intact,
+            keeps_restored_claims: self.choice == RestoredVolumes::All,
+            ..Evidence::default()
+        };
+        for (_, host) in site.spec.hosts().filter(|it| it.0.is_worker()) {
+            match site.inventory(&host.name) {
+                Ok(found) => drop(evidence.inventories.insert(host.name.clone(), found)),
+                Err(_) => drop(evidence.unavailable.insert(host.name.clone())),
+            }
+        }
+        let (mut result, mut is_retained) = (Ok(()), true);
+        for correction in corrections::plan(&evidence) {
+            site.environment.cancel.check()?;
+            // A claim that is replaced must not take the data of its volume with it.
+            if !is_retained && matches!(correction, Correction::Register(_)) {
+                break;
+            }
+            let outcome = match (objects::correct(site, &correction), correction) {
+                (Err(error), Correction::Register(it)) if last && it.place.is_some() => {
+                    let name = &it.name;
+                    let warning = format!("warning: cannot bind the volume {name}: {error:#}");
+                    site.environment.notice(&warning);
+                    let released = Registration { owner: None, ..it };
+                    objects::correct(site, &Correction::Register(released))
+                }
+                (outcome, correction) => {
+                    is_retained &= outcome.is_ok() || !matches!(correction, Correction::Retain(_));
+                    outcome
+                }
+            };
+            result = result.and(outcome);
+        }
+        result.and(objects::delete_outdated_pods(site))
+    }
+
     /// Gives each volume of the restored cluster its data.
     pub(super) fn run(&self, site: &Site<'_>) -> Result<()> {
         let all = site.kube().volumes()?;
-        for (_, host) in site.spec.hosts().filter(|it| it.0.is_worker()) {
-            let images = site.inventory(&host.name).unwrap_or_default().images;
-            let count = images
-                .iter()
-                .filter(|image| all.iter().all(|it| it.name() != image.volume))
-                .count();
-            if count > 0 {
-                site.environment.notice(&format!("warning: the backup does not know {count} of the volumes on {}, so they are deleted in seven days", host.name));
-            }
-        }
         if all.is_empty() {
             return Ok(());
         }
@@ -112,7 +160,17 @@ impl Recovery<'_> {
                 .filter_map(|it| Some((it.host.name.as_str(), it.inventory()?))),
         );
         let mut transfers = Vec::new();
-        for volume in placement::volumes(&view) {
+        let claims = kube::values(objects::CLAIMS, &["metadata", "uid"]);
+        let claims = site.kube().list(&claims)?;
+        // The controller manager has only just started, and may not have released the volumes of replaced claims yet.
+        let is_needed = |volume: &&Volume| {
+            volume.object["spec"]["persistentVolumeReclaimPolicy"] != "Delete"
+                || !volume.is_bound()
+                || claims
+                    .iter()
+                    .any(|it| it.value == volume.claim_field("uid"))
+        };
+        for volume in placement::volumes(&view).filter(is_needed) {
             let (claim, own) = (volume.claim(), inventories.get(volume.node.as_str()));
             let from_backup = Transfer::from_backup(volume, self.backup.as_ref());
             if own.is_none() && is_worker(site, &volume.node) {
@@ -129,17 +187,15 @@ impl Recovery<'_> {
                     "the volume of {claim} keeps the data that {} has",
                     volume.node
                 ));
-            } else if let Some(transfer) = surviving_copy(volume, &inventories).or(from_backup) {
+            } else if self.are_disks_intact && !site.skipped().is_empty() {
+                site.environment.notice(&format!("warning: the volume of {claim} is not restored, because it may have moved to a worker that is unavailable: restore it with --claim if it has not"));
+            } else if let Some(transfer) = from_backup {
                 transfers.push(transfer);
             } else {
                 site.environment.notice(&format!("warning: the volume of {claim} has no data: restore it with --claim, or delete the claim"));
             }
         }
-        restore(site, &view, transfers.clone(), self.undo)?;
-        for restored in &transfers {
-            transfer::announce_later_claim(site, restored);
-        }
-        Ok(())
+        restore(site, &view, transfers, self.undo).map(drop)
     }
 }
 
@@ -199,21 +255,6 @@ pub(in crate::operations) fn no_room(shortage: &str) -> Error {
     Error::Invalid(format!(
         "{shortage}: add a worker with btrfs-progs, or free some space"
     ))
-}
-
-/// The newest copy that has been in service on any worker.
-fn surviving_copy(volume: &Volume, inventories: &BTreeMap<&str, Inventory>) -> Option<Transfer> {
-    let images = inventories
-        .iter()
-        .flat_map(|(worker, it)| it.images.iter().map(move |it| (*worker, it)));
-    let newer = images.filter(|(_, it)| {
-        it.volume == volume.name() && !it.is_staged && Some(it.copy) >= volume.copy()
-    });
-    let (worker, image) = newer.max_by_key(|(_, it)| it.copy)?;
-    Some(Transfer {
-        to: worker.to_owned(),
-        ..Transfer::new(volume, Origin::Present(image.clone()))
-    })
 }
 
 fn is_worker(site: &Site<'_>, name: &str) -> bool {

@@ -70,6 +70,18 @@ fn stored_revision(facts: &Facts) -> Option<i64> {
     Some(status.revision)
 }
 
+/// The revision of a master's data, whether its member runs or not. `None` if its database cannot be read.
+pub(crate) fn revision(site: &Site<'_>, view: &View<'_>, seen: &Seen<'_>) -> Result<Option<i64>> {
+    if let Some(status) = &view.etcd_on(seen).status {
+        return Ok(Some(status.header.revision));
+    }
+    let query = agent::facts::Query {
+        commands: [stored_revision_query()].into(),
+        ..agent::facts::Query::default()
+    };
+    Ok(stored_revision(&site.facts(&seen.host.name, query)?))
+}
+
 /// The member from which etcd must be rebuilt, if the others cannot form a quorum without the `lost` hosts.
 ///
 /// Of several, it is the one with the highest revision, whether it runs or not.
@@ -215,7 +227,7 @@ pub(super) fn try_start(site: &Site<'_>, host: &str) -> Result<()> {
 }
 
 /// Makes this member the only one, after it has kept a copy of its data.
-pub(super) fn rebuild(site: &Site<'_>, host: &str) -> Result<()> {
+pub(crate) fn rebuild(site: &Site<'_>, host: &str) -> Result<()> {
     // The setting must not outlast this start: a later one would remove the members that have joined meanwhile. If the script is
     // killed, the next plan seals the member before it adds any.
     const SCRIPT: &str = r#"set -e; unit=$0 data=$1 copy=$2 file=$3 sealed=$4

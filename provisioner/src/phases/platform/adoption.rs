@@ -10,6 +10,7 @@ use broker::storage::sealed_order::claimed_time;
 use config::cluster::Host;
 
 use super::pool::{self, PARALLEL_LOGINS};
+use crate::host::remote::Connection;
 use crate::host::site::{Site, all};
 use crate::model::render::platform::PROVISIONER;
 use crate::model::untrusted;
@@ -17,6 +18,8 @@ use crate::model::untrusted;
 const ORDER: &str = "/var/lib/gatehouse/order";
 /// A tenant can write the file on a single host. Real orders have a few kilobytes.
 const MAX_ORDER_BYTES: usize = 256 * 1024;
+/// How long a broker's host may take to ask the provider and to read all orders.
+pub(crate) const READ_SECONDS: u64 = 2 * 3600;
 
 pub(crate) fn store_order(site: &Site<'_>, order: &str) -> Result<()> {
     for master in site.masters() {
@@ -38,11 +41,61 @@ pub(crate) fn store_order(site: &Site<'_>, order: &str) -> Result<()> {
 pub(super) fn adopt_changed_clusters(
     site: &Site<'_>,
     broker: &str,
-    hosts: &[(Host, Login)],
+    pool: Option<&[(Host, Login)]>,
     since: u64,
+    trusted: Option<&[String]>,
     key: &str,
 ) -> Result<()> {
     let since = since * 1000;
+    let presented = pool.map(|hosts| read_newer_orders(site, broker, hosts, since));
+    let presented = presented.transpose()?;
+    if presented.as_ref().is_some_and(Vec::is_empty) {
+        return Ok(());
+    }
+    let (option, presented) = (
+        format!("--backup-time={since}"),
+        presented.unwrap_or_default(),
+    );
+    let report = record(
+        site,
+        broker,
+        &presented,
+        Some(option),
+        trusted.unwrap_or_default(),
+    )?;
+    for reason in &report.refused {
+        warn(site, &format!("a cluster is not adopted: {reason}"));
+    }
+    if trusted.is_none() {
+        ensure_proven(
+            &report,
+            ", or with `--trust-orders none` to adopt none of them",
+        )?;
+    }
+    pool.map_or(Ok(()), |hosts| {
+        admit_broker(site, &[broker.to_owned()], hosts, &report, key)
+    })
+}
+
+/// Fails if orders await the operator's decision. `alternative` ends the advice.
+pub(crate) fn ensure_proven(report: &AdoptionReport, alternative: &str) -> Result<()> {
+    let ids = Vec::from_iter(report.unproven.iter().map(|order| order.id.as_str()));
+    ensure!(
+        ids.is_empty(),
+        "only a retired backup key proves the orders above, so anyone who has had that key could have forged them: compare them with your \
+         own records, and repeat the command with the genuine ones in `--trust-orders {}`{alternative}",
+        ids.join(",")
+    );
+    Ok(())
+}
+
+/// The orders on the pool's hosts that claim to be from `since` or later, in milliseconds since 1970.
+fn read_newer_orders(
+    site: &Site<'_>,
+    broker: &str,
+    hosts: &[(Host, Login)],
+    since: u64,
+) -> Result<Vec<PresentedOrder>> {
     let logins = pool::logins_by_name(hosts);
     // The operator's machine then logs in only to the masters that have something to report.
     let script = format!("head -c 30 {ORDER} 2>/dev/null || sudo -n head -c 30 {ORDER}");
@@ -66,19 +119,16 @@ pub(super) fn adopt_changed_clusters(
         }
     }
     site.environment.cancel.check()?;
-    if presented.is_empty() {
-        return Ok(());
-    }
-    let report = record(site, broker, &presented, Some(since))?;
-    for reason in &report.refused {
-        warn(site, &format!("a cluster is not adopted: {reason}"));
-    }
-    admit_broker(site, &[broker.to_owned()], hosts, &report, key)
+    Ok(presented)
 }
 
 /// Reads a master's order through the operator's own SSH access, which also proves which host it comes from.
 pub(crate) fn read_order(site: &Site<'_>, host: &Host) -> Result<PresentedOrder> {
-    let connection = pool::connect(site, host)?;
+    read_order_from(&*pool::connect(site, host)?, host)
+}
+
+/// Reads the order of the master at the other end of a connection.
+pub(crate) fn read_order_from(connection: &dyn Connection, host: &Host) -> Result<PresentedOrder> {
     let answer = connection.call(&Request::Read(ORDER.to_owned()), &mut |_| {});
     let Ok(Answer::Text(sealed)) = answer else {
         bail!(
@@ -97,20 +147,34 @@ pub(crate) fn read_order(site: &Site<'_>, host: &Host) -> Result<PresentedOrder>
     })
 }
 
-/// Passes orders to the broker's store on a host whose broker is stopped.
+/// Passes orders to the broker's store on a host whose broker is stopped. Without the pool, that host reads them itself.
+/// `option` is one of `fleet store adopt`.
 pub(crate) fn record(
     site: &Site<'_>,
     broker: &str,
     presented: &[PresentedOrder],
-    backup_time: Option<u64>,
+    option: Option<String>,
+    trusted: &[String],
 ) -> Result<AdoptionReport> {
-    let option = backup_time.map(|time| format!("--backup-time={time}"));
+    let trusted = trusted.iter().map(|id| format!("--trust={id}"));
+    let options = Vec::from_iter(trusted.chain(option));
     let mut line = vec![PROVISIONER, "fleet", "store", "adopt"];
-    line.extend(option.as_deref());
-    let output = site.run(broker, &line, &serde_json::to_string(presented)?)?;
+    line.extend(options.iter().map(String::as_str));
+    let output = site.run_for(
+        broker,
+        &line,
+        &serde_json::to_string(presented)?,
+        READ_SECONDS,
+    )?;
     let report: AdoptionReport = serde_json::from_str(&output)?;
     for line in &report.adopted {
         site.environment.notice(&untrusted::line(line));
+    }
+    for order in &report.unproven {
+        warn(
+            site,
+            &format!("the order {} is not adopted: {}", order.id, order.summary),
+        );
     }
     Ok(report)
 }

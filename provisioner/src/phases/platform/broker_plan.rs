@@ -11,6 +11,7 @@ use super::{BROKER_FILES, Change, Phase, Planner, is_bundle_damaged, pool};
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::{Action, Seen, Step};
 use crate::model::render::platform::BROKER_UNIT;
+use crate::model::render::platform::broker::CONFIG;
 
 impl<'a> Planner<'a> {
     pub(super) fn brokers(&mut self) {
@@ -70,16 +71,26 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Ends a restore's first round once the broker's host has the backup's SSH key. The next round tries that key on the pool's
-    /// hosts, and so learns whether the backup's secrets have been replaced before any process accepts them.
+    /// Ends a restore's first round once the broker's host can reach the clusters' hosts: with the backup's SSH key, and through a
+    /// provider with the broker's files too. The next round so learns whether the backup's secrets have been replaced, before any
+    /// process accepts them.
     pub(super) fn backup_ssh_key(&mut self) -> ControlFlow<()> {
         let platform = self.platform();
-        let record = &platform.record;
-        if !record.is_restoring || record.has_broker() || platform.source.spec.pool.is_none() {
+        let (record, has_pool) = (&platform.record, platform.source.spec.pool.is_some());
+        let can_ask = has_pool || platform.source.has_provider_adoption;
+        if !record.is_restoring || record.has_broker() || !can_ask {
             return ControlFlow::Continue(());
         }
         let steps_before = self.plan.steps.len();
         self.ssh_keys();
+        let mut hosts = self.broker_hosts().into_iter();
+        if let Some(first) = hosts.find(|it| !has_pool && it.host.name == platform.broker.name) {
+            self.bundles(&first);
+            // Each round of a rotation changes the brokers' files, so writing them again would end every round here.
+            if record.rotation.ca_stages.is_empty() || !first.facts.files.contains_key(CONFIG) {
+                self.configure(&first);
+            }
+        }
         match self.plan.steps.len() > steps_before {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
@@ -332,10 +343,12 @@ impl<'a> Planner<'a> {
                 has_pool,
             },
         );
-        if has_pool && platform.source.has_secrets_serial {
+        if has_pool && platform.source.has_secrets_serial || platform.source.has_provider_adoption {
             let change = Change::AdoptClusters {
-                hosts: pool::with_logins(&platform.source.spec, &self.platform().record),
+                pool: has_pool
+                    .then(|| pool::with_logins(&platform.source.spec, &self.platform().record)),
                 since: self.part.run.backup_time,
+                trusted: self.part.run.trusted_orders.clone(),
                 key: self.public_key(),
             };
             let what = "adopt the clusters that have changed since the backup";

@@ -44,9 +44,19 @@ pub(crate) fn run(
             key,
             is_exclusive,
         } => pool::regain(site, host, hosts, key, *is_exclusive),
-        Change::AdoptClusters { hosts, since, key } => {
-            adoption::adopt_changed_clusters(site, host, hosts, *since, key)
-        }
+        Change::AdoptClusters {
+            pool,
+            since,
+            trusted,
+            key,
+        } => adoption::adopt_changed_clusters(
+            site,
+            host,
+            pool.as_deref(),
+            *since,
+            trusted.as_deref(),
+            key,
+        ),
         Change::AcceptStore => broker::accept_store(site, host),
         Change::RotateClientCa(registries) => revocation::rotate_client_ca(site, host, registries),
         Change::AskHosts(logins) => pool::ask_hosts(site, host, logins),

@@ -11,11 +11,11 @@ mod rounds;
 use std::time::SystemTime;
 
 use agent::storage::jobs::Job;
-use agent::storage::volume::{self, COPY, HELD, NODE, RESTORED, RESTORED_FROM, Volume};
+use agent::storage::volume::{self, COPY, HELD, MOVED, NODE, RESTORED, RESTORED_FROM, Volume};
 use anyhow::{Context as _, Result, ensure};
 use config::cluster::{Blocked, Host};
 use config::roles::Role;
-use daemon::timestamp::rfc3339_seconds;
+use daemon::timestamp::{rfc3339_seconds, unix_seconds};
 use deletion::{CopyLocation, Reason};
 use serde_json::{Map, Value, json};
 
@@ -23,9 +23,10 @@ pub(crate) use self::copy::import_directory;
 use self::copy::{Staged, location, precopy, stage_all};
 pub(super) use self::pods::hold;
 use self::pods::{Stop, TIMEOUT, delete_pods, patch, resume, stop_pods};
+use crate::backup::volumes::restores;
 use crate::host::site::Site;
 use crate::host::wait::unless;
-use crate::model::catalog::{Entry, later_claim_notice};
+use crate::model::catalog::{Entry, VolumeBackup};
 use crate::model::error::Error;
 use crate::model::plan::placement::{Origin, Transfer};
 use crate::phases::{nodes, removal};
@@ -152,12 +153,18 @@ pub(crate) fn create(site: &Site<'_>, transfer: &Transfer) -> Result<()> {
             annotations.remove(volume::BACKED_UP);
         }
         site.kube().create(&[object])?;
+        // A copy under another name leaves the original's restore points as they are.
+        if let Origin::Backup(backup, entry) = from
+            && entry.source.claim == volume.claim()
+        {
+            supersede(site, volume, backup, entry);
+        }
         wait_for_mount(site, transfer, copy)?;
     }
     Ok(())
 }
 
-/// Puts staged copies into service. Without a reason in `replaced`, the data that a backup replaces stays on its worker until it expires.
+/// Puts staged copies into service. Without a reason in `replaced`, the data that a backup replaces stays on its worker.
 fn commit(site: &Site<'_>, staged: &[Staged<'_>], replaced: Option<Reason>) -> Result<()> {
     for &Staged {
         transfer: Transfer { volume, to, from },
@@ -171,7 +178,10 @@ fn commit(site: &Site<'_>, staged: &[Staged<'_>], replaced: Option<Reason>) -> R
             None
         };
         let mut annotations = entry.map(|it| restored(it)).unwrap_or_default();
-        if volume.copy().is_some() {
+        if let Some(old) = volume.copy() {
+            if matches!(from, Origin::Worker) {
+                annotations.insert(MOVED.to_owned(), json!(volume::move_record(old, copy)));
+            }
             annotations.extend([
                 (COPY.to_owned(), json!(copy.to_string())),
                 (HELD.to_owned(), Value::Null),
@@ -202,7 +212,10 @@ fn commit(site: &Site<'_>, staged: &[Staged<'_>], replaced: Option<Reason>) -> R
                 delete_pods(site, volume)?;
             }
         }
-        entry.inspect(|it| announce(site, volume, it));
+        if let Origin::Backup(backup, entry) = from {
+            supersede(site, volume, backup, entry);
+            announce(site, volume, entry);
+        }
     }
     for &Staged { transfer, copy, .. } in staged {
         wait_for_mount(site, transfer, copy)?;
@@ -210,10 +223,9 @@ fn commit(site: &Site<'_>, staged: &[Staged<'_>], replaced: Option<Reason>) -> R
         let reason = match transfer.from {
             Origin::Worker => Some(Reason::VerifiedCopy(CopyLocation::MovedVolume)),
             Origin::Backup(..) => replaced,
-            Origin::Present(_) => None,
         };
         if let Some(reason) = reason {
-            // The controller deletes it later if this fails.
+            // If this fails, the controller deletes the source of a move later, and keeps any other copy.
             let _ = site.storage::<()>(
                 &volume.node,
                 &Job::DeleteCopy(volume.location.clone(), reason),
@@ -248,25 +260,13 @@ fn restored(entry: &Entry) -> Map<String, Value> {
         .collect()
 }
 
-/// Tells the operator and the tenant if a restored volume's claim was deleted and created again before the cluster was lost.
-///
-/// The earlier claim's data is the one that fits the restored objects, such as a Secret with the database's password. Only a
-/// cluster's restore calls this: whoever restores a single claim has chosen its restore point.
-pub(crate) fn announce_later_claim(site: &Site<'_>, transfer: &Transfer) {
-    let Origin::Backup(backup, entry) = &transfer.from else {
-        return;
-    };
-    let Some(later) = backup.catalog.later_claim(entry) else {
-        return;
-    };
-    let claim = transfer.volume.claim();
-    let warning = later_claim_notice(&claim, &later.taken);
-    site.environment.notice(&format!("warning: {warning}"));
-    let annotations = json!({"metadata": {"annotations": {volume::LATER_CLAIM: later.taken}}});
-    // The data is in service, and a repeated restore would skip this volume.
-    if let Err(error) = patch(site, transfer.volume.name(), &annotations) {
+/// Notes that a volume's restore points since `entry` have data that is now replaced.
+fn supersede(site: &Site<'_>, volume: &Volume, backup: &VolumeBackup, entry: &Entry) {
+    let (claim, now) = (volume.claim(), unix_seconds(SystemTime::now()));
+    // The directory may be a read-only copy.
+    if let Err(error) = restores::add(&backup.directory, &claim, &volume.location, entry, now) {
         site.environment.notice(&format!(
-            "warning: the volume of {claim} could not be annotated, so the cluster's status will not repeat this warning: {error:#}"
+            "warning: until its next restore point, a restore of {claim} needs --at to avoid the replaced data: {error:#}"
         ));
     }
 }

@@ -1,5 +1,6 @@
 //! From `platform.yaml` to a view of the edge hosts.
 
+pub(crate) mod deny_list;
 pub(crate) mod edits;
 pub(crate) mod pending;
 pub(crate) mod review;
@@ -23,7 +24,6 @@ use anyhow::{Context as _, Result, ensure};
 use config::broker::parse_settings;
 use config::cluster::ClusterSpec;
 use config::platform::PlatformSpec;
-use daemon::files::read_deny_list;
 use linking::capability::Capability;
 
 use super::{Found, Wanted};
@@ -66,8 +66,7 @@ impl Wanted {
         spec.uploads()
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;
         check_recipients(&spec)?;
-        let deny_list =
-            read_deny_list(&spec.deny).map_err(|errors| anyhow::anyhow!(errors.report()))?;
+        let deny_list = deny_list::read(&spec)?;
         for release in &catalog.releases {
             Wanted::check_bundle(&ClusterSpec {
                 version: release.kubernetes,
@@ -109,11 +108,13 @@ impl Wanted {
             has_unbind,
             has_replication,
             has_secrets_serial,
+            has_provider_adoption,
         ] = [
             Capability::Generation,
             Capability::Unbind,
             Capability::Replication,
             Capability::SecretsSerial,
+            Capability::ProviderAdoption,
         ]
         .map(|it| !bundle.binary_lacks("provisioner", it));
         ensure!(
@@ -186,6 +187,7 @@ impl Wanted {
             has_unbind,
             has_replication,
             has_secrets_serial,
+            has_provider_adoption,
         }));
         Ok(wanted)
     }

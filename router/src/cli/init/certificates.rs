@@ -66,7 +66,12 @@ impl LocalAuthority {
                 self.issue(served.file(), &names, made)?;
             }
         }
-        let hosts = built.snapshot.routes.iter().map(|it| &it.host).chain(host);
+        let routes = built
+            .snapshot
+            .routes
+            .iter()
+            .filter(|it| it.needs_certificate());
+        let hosts = routes.map(|it| &it.host).chain(host);
         // A file would keep ACME from ordering.
         let acme = built.router.acme.as_ref();
         let hosts = hosts.filter(|it| !acme.is_some_and(|acme| acme.provides_for(it)));

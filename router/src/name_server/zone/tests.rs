@@ -27,6 +27,16 @@ pub(crate) fn config() -> ServedZone {
             router("b.example.org", &["192.0.2.2"], "10.0.0.2:53"),
         ],
         ttl: Duration::from_secs(30),
+        records: [
+            ("_psl", RecordKind::Txt, "https://example.org/pull/1"),
+            ("@", RecordKind::Caa, "0 issuewild \"ca.example\""),
+        ]
+        .map(|(name, kind, value)| StaticRecord {
+            name: name.to_owned(),
+            kind,
+            value: value.to_owned(),
+        })
+        .into(),
     }
 }
 
@@ -79,7 +89,9 @@ fn each_name_has_its_records_in_any_case() {
         ("shop.k8s.example.org.", RecordType::AAAA, &[]),
         ("shop.k8s.example.org.", RecordType::NS, &[]),
         ("shop.k8s.example.org.", RecordType::HTTPS, &[]),
-        ("k8s.example.org.", RecordType::CAA, &[]),
+        ("shop.k8s.example.org.", RecordType::CAA, &[]),
+        ("k8s.example.org.", RecordType::CAA, &["30 0 issuewild \"ca.example\""]),
+        ("_PSL.k8s.example.org.", RecordType::TXT, &["1 https://example.org/pull/1"]),
     ];
     for (name, kind, expected) in cases {
         let response = send(&query(name, *kind), Transport::Udp);

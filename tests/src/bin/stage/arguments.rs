@@ -151,7 +151,7 @@ impl Layout {
     }
 
     pub(crate) fn plan(&self) -> ClusterPlan {
-        ClusterPlan::new(self.masters, self.workers)
+        ClusterPlan::with_default_backups(self.masters, self.workers)
     }
 }
 

@@ -117,7 +117,7 @@ impl Platform {
         site.fleet.routers.clear();
         let acme = start_ca(&site)?;
         let host = |name: &&str| entry(&site, name);
-        let spec = json!({
+        let mut spec = json!({
             "zone": ZONE,
             "edge": Vec::from_iter(edge.iter().map(host)),
             "accounts": TENANTS.map(|it| json!({"name": it, "tenant": it})),
@@ -137,6 +137,10 @@ impl Platform {
             },
             "pool": {"hosts": Vec::from_iter(pool.iter().map(host))},
         });
+        // The last release does not know the word, and a platform that it has installed needs none.
+        if site.program.is_none() {
+            spec["backups"] = json!("none");
+        }
         Ok(Self {
             acme,
             public_dns: None,
@@ -272,6 +276,26 @@ impl Platform {
         let output = self.site.provision(&line, 0)?;
         self.log_in_all()?;
         Ok(output.stdout + &output.stderr)
+    }
+
+    /// As [`Platform::restore`], for a restore that must first stop at orders which only a retired key proves. The second run
+    /// confirms them. Returns the output of both.
+    ///
+    /// # Errors
+    /// If the first run does not ask, or the second fails.
+    pub fn restore_confirming_orders(&self, arguments: &[&str]) -> Result<[String; 2]> {
+        self.site
+            .write("platform.yaml", &format!("{:#}", self.spec))?;
+        let line = [&["platform", "restore", "--yes"], arguments].concat();
+        let asked = self.site.provision(&line, 1)?;
+        let asked = asked.stdout + &asked.stderr;
+        let ids = asked
+            .split_once("`--trust-orders ")
+            .and_then(|it| it.1.split('`').next());
+        let ids =
+            ids.with_context(|| format!("the restore has not asked for a confirmation: {asked}"))?;
+        let restored = self.restore(&[arguments, &["--trust-orders", ids]].concat())?;
+        Ok([asked, restored])
     }
 
     /// Returns the address of the router that the tenants' own commands use.

@@ -59,6 +59,6 @@ impl Site {
             0,
         )?;
         self.bundle = self.home.join("old-bundle");
-        Ok(fs::remove_dir_all(releases)?)
+        Ok(crate::folder::remove(releases)?)
     }
 }

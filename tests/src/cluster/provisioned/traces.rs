@@ -11,7 +11,7 @@ const CLEARING: Duration = Duration::from_secs(5);
 
 impl Site {
     /// Everything that a cluster could leave on a host: files with their owners, modes and hashes, rules, devices, routes,
-    /// mounts and units. What the system itself goes on writing is left out, and so is what a login by SSH brings
+    /// mounts and units. What the system itself goes on writing is left out, as are the backups, which stay, and what a login by SSH brings
     /// and keeps for ten seconds after its end: `/run/user`, the user's manager, and `systemd-oomd`, which that one names.
     ///
     /// # Errors
@@ -22,7 +22,7 @@ impl Site {
             find $roots -xdev \( -path /run/gatehouse/kernel -o -path /var/log -o -path /var/tmp -o -path /tmp -o -path '/run/systemd/*' \
                 -o -path /run/user -o -path /run/log -o -path /run/udev -o -path /run/utmp -o -path /var/lib/systemd \
                 -o -path /run/cloud-init -o -path /run/blkid -o -path /run/sshd.pid -o -path /run/motd.dynamic -o -path /run/xtables.lock \
-                -o -path /opt/test-tools -o -path /usr/share -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l\n' \
+                -o -path '/var/backups/gatehouse*' -o -path /opt/test-tools -o -path /usr/share -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l\n' \
                 -type f -exec sha256sum {} +
             nft list ruleset
             iptables-legacy-save 2>/dev/null | grep -v '^[#:]' || :

@@ -147,7 +147,7 @@ impl Door {
     /// # Errors
     /// If there is nothing.
     pub fn lose_state(&self) -> Result<()> {
-        std::fs::remove_dir_all(self.folder.join("state")).context("the state folder")
+        crate::folder::remove(self.folder.join("state")).context("the state folder")
     }
 
     /// What it keeps of the registry's routes for its next start.

@@ -184,7 +184,7 @@ fn supervise(plan: &Plan) -> Result<End> {
     if getppid() != harness {
         removed?;
         umount2(&plan.cgroups(), MntFlags::MNT_DETACH)?;
-        fs::remove_dir_all(&plan.disk)?;
+        crate::folder::remove(&plan.disk)?;
         return end;
     }
     let end = end?;

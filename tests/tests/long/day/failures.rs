@@ -1,4 +1,4 @@
-//! A source is denied, a router fails over, and a worker dies. Those who are affected notice it promptly, and nobody else does.
+//! A source is denied, a router fails over, and the only master and a worker die. Those who are affected notice it promptly, and nobody else does.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::thread;
@@ -10,6 +10,7 @@ use harness::clients::session::Session;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Site;
 use harness::cluster::provisioned::platform::{CLUSTERED, Platform};
+use harness::cluster::wait;
 use harness::guard::knock;
 use harness::hosts::namespace::Host;
 use harness::tool::Tool;
@@ -29,6 +30,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("its host is replaced", |day| {
         zone::replace_edge_host(day, FAILING_EDGE, "edge-4")
     }),
+    ("the only master dies", lose_master),
 ];
 const WORKER_LOSS: (&str, Operation) = ("a worker dies", lose_worker);
 
@@ -39,7 +41,7 @@ const CLIENTS: &[Client] = &[
 ];
 
 const EDGE: [&str; 3] = ["edge-1", "edge-2", "edge-3"];
-const POOL: [&str; 3] = ["host-1", "host-2", "host-3"];
+const POOL: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
 /// It holds the virtual address until it dies. Only the visitor of that address uses it.
 const FAILING_EDGE: &str = "edge-3";
 const VIRTUAL_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 240));
@@ -55,7 +57,7 @@ fn a_failure_reaches_its_clients_promptly_and_spares_the_others() {
 
 fn start() -> Result<Day> {
     let bundle = Bundle::current()?;
-    let site = Site::start("failures", &[EDGE, POOL].concat(), bundle.folder())?;
+    let site = Site::start("failures", &[&EDGE[..], &POOL].concat(), bundle.folder())?;
     let mut platform = Platform::describe(site, &EDGE, &POOL)?;
     let router = json!({"https": {"http3": true}, "tcp": {"pool": "20000-20009"}});
     platform.delegate_zone()?;
@@ -140,6 +142,26 @@ fn fail_over(day: &mut Day) -> Result<()> {
     ensure!(delay < MOST_DELAY, "Chromium waited for {delay:?}");
     page.exchange()?;
     zone::check_failover(day, death)
+}
+
+/// The pods keep running, and the owner's binding works on the new master.
+fn lose_master(day: &mut Day) -> Result<()> {
+    day.back_up("acme")?;
+    let host = crate::durability::host_of(&day.platform.cluster_status("acme")?, "master-1")?;
+    day.platform.power_off(&host)?;
+    let replace = ["replace", "acme", "master-1", "--disk-lost"];
+    let user = day.platform.user("acme")?;
+    wait::until_ok("the broker to accept the loss", || {
+        // The broker needs a failed health check, and a tenant's look brings the next one forward.
+        user.shell("gatehouse show acme").run()?;
+        day.platform.fleet(&replace)
+    })?;
+    day.platform.until("a new master", |platform| {
+        let status = platform.cluster_status("acme")?;
+        let is_replaced = !crate::durability::members(&status).contains(&"master-1");
+        Ok((is_replaced && status["health"] == "healthy").then_some(()))
+    })?;
+    day.shops[ACME].owner.kubectl(&["get", "nodes"]).map(drop)
 }
 
 /// Sessions reach the database through either worker's relay. The one without the database loses its power.

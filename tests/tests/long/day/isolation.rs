@@ -228,6 +228,7 @@ fn pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(cluster: &GuardedClust
 }
 
 fn a_webhook_reaches_no_more_than_a_pod(cluster: &GuardedCluster<'_>) {
+    const NOT_FOUND: &str = "could not find the requested resource";
     let error_of_webhook_at = |address: String| {
         let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["podtemplates"]});
         let webhook = json!({"name": "probe.example.org", "clientConfig": {"url": format!("https://{address}/")}, "rules": [rule],
@@ -246,7 +247,8 @@ fn a_webhook_reaches_no_more_than_a_pod(cluster: &GuardedCluster<'_>) {
                 .owner
                 .try_kubectl(&create, &object.to_string())
                 .unwrap();
-            output.stderr.contains(&address).then_some(output.stderr)
+            let is_called = output.stderr.contains(&address) || output.stderr.contains(NOT_FOUND);
+            is_called.then_some(output.stderr)
         })
         .unwrap()
     };
@@ -258,9 +260,9 @@ fn a_webhook_reaches_no_more_than_a_pod(cluster: &GuardedCluster<'_>) {
         let error = error_of_webhook_at(closed);
         assert!(error.contains("closed to pods and API servers"), "{error}");
     }
-    // The API server has connected, and does not trust the kubelet's certificate.
+    // The API server trusts the cluster's CA, and gets the kubelet's response to any client without credentials.
     let error = error_of_webhook_at(format!("{}:10250", cluster.worker.v4));
-    assert!(error.contains("x509"), "{error}");
+    assert!(error.contains(NOT_FOUND), "{error}");
     cluster
         .kubectl("delete validatingwebhookconfiguration probe")
         .unwrap();

@@ -105,7 +105,7 @@ fn use_bundle(site: &mut Site, original: &Path, name: &str, items: &[(&str, &[u8
     site.switch_bundle(&derived).unwrap();
     // The operator's directory is in memory.
     if replaced != original {
-        fs::remove_dir_all(replaced).unwrap();
+        harness::folder::remove(replaced).unwrap();
     }
 }
 

@@ -241,7 +241,7 @@ pub(crate) fn only_the_operator_says_which_host_is_reset(cluster: &mut SharedClu
     .unwrap();
     site.remove_hosts(&["w2"]).unwrap();
     // As on another operator's machine.
-    fs::remove_dir_all(site.home.join("state")).unwrap();
+    harness::folder::remove(site.home.join("state")).unwrap();
     says(
         site,
         "apply --yes",

@@ -124,8 +124,9 @@ fn it_is_filled_emptied_and_filled_again(cluster: &SharedCluster) {
 }
 
 fn damage_deletes_nothing_and_starts_a_new_repository(cluster: &SharedCluster) {
+    // The objects are stored after the volume, and the small packs have no data.
     const NEWEST_PACK: &str =
-        "$(ls -S $(find . -path '*.volumes/*/data/*' -type f -newer before) | head -1)";
+        "$(ls -tr $(find . -path '*.volumes/*/data/*' -type f -newer before -size +32k) | head -1)";
     let site = &cluster.site;
     let local = |script: &str| {
         Tool::new("sh")
@@ -154,7 +155,10 @@ fn damage_deletes_nothing_and_starts_a_new_repository(cluster: &SharedCluster) {
     let error = provision(site, &cluster.restore_command(arguments), 1);
     assert!(error.contains("cannot be read"), "{error}");
     assert_eq!((files(), cluster.points("data-a-0")), before);
-    cluster.kubectl("delete pvc rescued");
+    wait::until_true("the failed restore's claim to go", || {
+        !cluster.kubectl("get pvc").contains("rescued")
+    })
+    .unwrap();
 
     assert!(add_point("one").contains("is damaged"));
     let listed = provision(site, "volume restore-points --directory backups", 0);
@@ -368,8 +372,13 @@ fn a_volume_without_snapshots_is_backed_up_and_converted(cluster: &SharedCluster
     let site = &cluster.site;
     shell(site, "w1", "mv /usr/sbin/mkfs.btrfs /root");
     cluster.kubectl("cordon w2");
-    cluster.install("old", "32Mi");
+    let mut set: Value = serde_json::from_str(&stateful("old", "web", "32Mi")).unwrap();
+    set["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] =
+        "gatehouse-no-backup".into();
+    cluster.apply(&set);
     cluster.inside("old", "echo one >/data/word");
+    let volume = cluster.kubectl("get pvc data-old-0 -o=jsonpath={.spec.volumeName}");
+    cluster.kubectl(&format!("annotate pv {volume} storage.gatehouse/backup-"));
     assert!(provision(site, "status", 0).contains("w1 needs btrfs-progs"));
     assert!(provision(site, POINT, 0).contains("default/data-old-0 is left out"));
     provision(site, BACK_UP, 0);
@@ -415,7 +424,7 @@ impl SharedCluster {
     }
 
     /// The newest backup file.
-    fn backup(&self) -> String {
+    pub(super) fn backup(&self) -> String {
         let paths = fs::read_dir(self.site.home.join("backups"))
             .unwrap()
             .map(|it| it.unwrap().path());

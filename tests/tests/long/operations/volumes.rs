@@ -95,12 +95,17 @@ pub(crate) fn restore_and_move_static_volumes(cluster: &mut SharedCluster) {
     site.settled().unwrap();
 }
 
-/// Leaves the cluster unhealthy.
+/// The volume has become an image, so its worker lists it again.
 pub(crate) fn delete_a_static_volume(cluster: &mut SharedCluster) {
-    let site = &cluster.site;
+    let uid = || cluster.kubectl("get pv w1-1 --ignore-not-found -o=jsonpath={.metadata.uid}");
+    let deleted = uid();
     cluster.kubectl("delete pv w1-1 --wait=false");
     cluster.kubectl(r#"patch pv w1-1 -p {"metadata":{"finalizers":null}}"#);
-    assert!(provision(site, "status", 1).contains("whose PersistentVolume was deleted"));
+    wait::until_true("the volume's return", || {
+        ![&*deleted, ""].contains(&&*uid()) && cluster.kubectl("get pv w1-1").contains("Bound")
+    })
+    .unwrap();
+    assert_eq!(cluster.inside("a", "cat /data/word"), "one");
 }
 
 fn a_size_is_enforced_and_can_grow(cluster: &SharedCluster) {
@@ -376,7 +381,7 @@ impl SharedCluster {
         self.kubectl(&format!("get pod {name}-0 -o=jsonpath={{.spec.nodeName}}"))
     }
 
-    fn set_policy(&self, volume: &str, policy: &str) {
+    pub(super) fn set_policy(&self, volume: &str, policy: &str) {
         self.kubectl(&format!(
             r#"patch pv {volume} -p {{"spec":{{"persistentVolumeReclaimPolicy":"{policy}"}}}}"#
         ));

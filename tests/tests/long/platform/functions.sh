@@ -24,6 +24,7 @@ catalog:
 pool: {hosts: [$(hosts ${POOL-host-1})]}
 ${MORE-}
 END
+    [ $# -gt 1 ] || grep -q '^backups:' platform.yaml || echo 'backups: none' >>platform.yaml
 }
 
 # update_manifest BUNDLE ITEM

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::super::traces::{self, LOST_AND_FOUND};
 use super::super::tree::{self, Tree};
-use super::mounts;
+use super::{mounts, volumes};
 
 /// Removes a directory with everything in it, or empties it if it `stays` or is a link. What is mounted below it is somebody's
 /// data: it is unmounted, never emptied. `real` is where the path led when it was found empty.
@@ -20,7 +20,7 @@ pub(super) fn remove(
     let mut removed = Vec::new();
     for place in traces::matching(tree, path)? {
         match linked_directory(&place).filter(|_| !path.ends_with('*')) {
-            Some(target) if is_dedicated(&place, &target, stays, real) => empty(&target)?,
+            Some(target) if is_dedicated(&place, &target, stays, real) => empty(path, &target)?,
             Some(target) => bail!(
                 "{path} is now a link to {}, which may contain data that is not the cluster's: \
                  delete the cluster's data there, remove the link, and run this command again",
@@ -28,8 +28,8 @@ pub(super) fn remove(
             ),
             // The operator's link to a disk that is not mounted.
             None if stays && place.is_symlink() => continue,
-            None if stays && place.is_dir() => empty(&place)?,
-            None => remove_entirely(&place)?,
+            None if stays && place.is_dir() => empty(path, &place)?,
+            None => remove_entirely(path, &place)?,
         }
         removed.push(place.display().to_string());
     }
@@ -54,8 +54,9 @@ fn is_dedicated(link: &Path, target: &Path, stays: bool, real: Option<&Path>) ->
     !link.starts_with(target) && (was_empty || name(target).contains(&name(link)))
 }
 
-fn empty(directory: &Path) -> Result<()> {
+fn empty(path: &str, directory: &Path) -> Result<()> {
     mounts::unmount_below(directory, false)?;
+    volumes::delete(path, directory)?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name() != LOST_AND_FOUND {
@@ -65,15 +66,20 @@ fn empty(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-fn remove_entirely(place: &Path) -> Result<()> {
+fn remove_entirely(path: &str, place: &Path) -> Result<()> {
     // Nothing is mounted on a link, and what it leads to is not ours.
     if !place.is_symlink() {
         mounts::unmount_below(place, true)?;
+        volumes::delete(path, place)?;
     }
     delete(place)
 }
 
 /// Follows no link.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the volumes in it have been deleted one by one"
+)]
 fn delete(place: &Path) -> Result<()> {
     let deleted = match place.symlink_metadata().is_ok_and(|it| it.is_dir()) {
         true => fs::remove_dir_all(place),

@@ -6,7 +6,7 @@ use kube::api::{GetParams, ListParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::{Map, Value, json};
 
-use super::objects::{Pod, StorageClass, VolumeClaim};
+use super::objects::{ClusterVolume, Pod, StorageClass, VolumeClaim};
 use crate::controller::Round;
 use crate::host::call::kubernetes::client;
 use crate::kube_api::{
@@ -33,6 +33,8 @@ pub(super) struct Objects {
     pub claims: Vec<VolumeClaim>,
     /// The volumes whose images are on this worker.
     pub volumes: ObjectList<Volume>,
+    /// All PersistentVolumes. Most rounds do not need them, and do not list them.
+    pub cluster_volumes: Option<ObjectList<ClusterVolume>>,
 }
 
 impl Api {
@@ -62,7 +64,15 @@ impl Api {
             classes,
             claims,
             volumes,
+            cluster_volumes: None,
         })
+    }
+
+    pub(super) async fn cluster_volumes(
+        &self,
+        round: &mut Round,
+    ) -> Result<ObjectList<ClusterVolume>> {
+        round.list(&self.client, &ListParams::default()).await
     }
 
     async fn own_node(&self) -> Result<Node> {
@@ -134,12 +144,17 @@ impl Api {
     }
 
     /// Tells the scheduler which claims fit here. Kubernetes has this API since 1.24.
-    pub(super) async fn publish_room(&self, objects: &Objects, room: u64) -> Result<()> {
+    pub(super) async fn publish_room(
+        &self,
+        objects: &Objects,
+        room_for: impl Fn(&StorageClass) -> u64,
+    ) -> Result<()> {
         let (node, capacities) = (
             &self.node,
             Request::new("/apis/storage.k8s.io/v1/namespaces/kube-system/csistoragecapacities"),
         );
-        for class in objects.classes.iter().map(|class| &class.metadata.name) {
+        for class in &objects.classes {
+            let (room, class) = (room_for(class), &class.metadata.name);
             let name = format!("{node}.{}", &crate::sha256::of(class)[..16]);
             let owner = json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": objects.node.metadata.uid});
             let capacity = json!({

@@ -8,7 +8,10 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::kube_api::{KubeObject, ObjectMeta, Resource, from_json};
-use crate::storage::volume::{COPY, Volume};
+use crate::storage::volume::{self, COPY, Volume};
+
+/// The scheduler's choice for a claim.
+pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// The controller only needs to know whether such a field is empty.
 type OpaqueFields = BTreeMap<String, IgnoredAny>;
@@ -23,10 +26,62 @@ impl KubeObject for Volume {
     }
 }
 
+/// A PersistentVolume of any worker, or of another provisioner.
+pub(super) struct ClusterVolume {
+    pub name: String,
+    /// `None` unless Gatehouse provides it.
+    pub volume: Option<Volume>,
+}
+
+impl KubeObject for ClusterVolume {
+    const RESOURCE: Resource = Volume::RESOURCE;
+
+    fn decode(json: &Value) -> Result<Self> {
+        Ok(Self {
+            name: from_json(&json["metadata"]["name"])?,
+            volume: Volume::parse(json),
+        })
+    }
+}
+
 #[derive(Deserialize)]
 pub(super) struct VolumeClaim {
     pub metadata: ObjectMeta,
     pub spec: ClaimSpec,
+}
+
+impl VolumeClaim {
+    /// The name of the volume that is provisioned for it.
+    pub(super) fn new_volume_name(&self) -> String {
+        format!("pvc-{}", self.metadata.uid)
+    }
+
+    /// Its StorageClass among these, if it waits for a new volume.
+    pub(super) fn pending_class<'a>(
+        &self,
+        classes: &'a [StorageClass],
+    ) -> Option<&'a StorageClass> {
+        let Self { metadata, spec } = self;
+        // Older charts use the annotation, which takes precedence.
+        let name = metadata
+            .annotations
+            .get("volume.beta.kubernetes.io/storage-class")
+            .unwrap_or(&spec.storage_class_name);
+        let is_pending = spec.volume_name.is_empty() && metadata.deletion_timestamp.is_none();
+        classes
+            .iter()
+            .find(|class| is_pending && class.metadata.name == *name)
+    }
+
+    /// The worker that the scheduler has chosen for it. Empty if there is none yet.
+    pub(super) fn selected_node(&self) -> &str {
+        self.metadata.annotation(SELECTED_NODE)
+    }
+
+    /// The size of the image that it requests.
+    pub(super) fn requested(&self) -> Option<u64> {
+        volume::bytes(self.spec.resources.requests.storage.as_ref()?).map(volume::image_size)
+    }
 }
 
 impl KubeObject for VolumeClaim {
@@ -71,6 +126,14 @@ pub(super) struct StorageClass {
     pub reclaim_policy: Option<String>,
     pub mount_options: Option<Vec<String>>,
     pub parameters: BTreeMap<String, String>,
+}
+
+impl StorageClass {
+    pub(super) fn has_backups(&self) -> bool {
+        self.parameters
+            .get("backup")
+            .is_none_or(|value| value != "false")
+    }
 }
 
 impl KubeObject for StorageClass {

@@ -4,15 +4,19 @@ use serde_json::{Map, Value, json};
 
 use super::api::Objects;
 use super::objects::{ClaimSpec, Pod, PodVolume, StorageClass, VolumeClaim};
+use super::quota::{self, Refusals};
+use super::retention::{self, Fate};
 use crate::kube_api::{Node, ObjectReference};
-use crate::storage::volume::{self, BACKUP, HELD, Image, Inventory, LABEL_PREFIX, Volume};
-
-/// The scheduler's choice for a claim.
-pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+use crate::storage::volume::{
+    self, BACKUP, CLASS_WITHOUT_BACKUP, ClaimRecord, HELD, Image, Inventory, LABEL_PREFIX,
+    MAX_PER_WORKER, Volume,
+};
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Task {
     Provision(Volume),
+    /// Its claim stays Pending with an event that has this message, and the scheduler chooses again.
+    Refuse(Volume, String),
     /// A claim gets an event with this reason and message.
     Warn(ObjectReference, &'static str, String),
     Mount(Volume, Image),
@@ -20,8 +24,10 @@ pub(super) enum Task {
     Repair(Volume, Image),
     Keep(Image),
     /// No volume names this image.
-    Retire(Image),
-    /// Publish the bytes in use, and whether it has snapshots.
+    Unnamed(Image, Fate),
+    /// Record an image's claim on the disk.
+    Remember(Image, ClaimRecord),
+    /// Publish that it is mounted, the bytes in use, and whether it has snapshots.
     Report(Volume, u64, bool),
     Grow(Volume, Image, u64),
     /// Delete the object, and the data if the reclaim policy says so.
@@ -29,6 +35,14 @@ pub(super) enum Task {
 }
 
 impl Task {
+    /// Whether it was decided without the other workers' volumes, if the objects lack them, and those could change it.
+    pub(super) fn depends_on_cluster_volumes(&self) -> bool {
+        matches!(
+            self,
+            Self::Provision(_) | Self::Refuse(..) | Self::Grow(..) | Self::Unnamed(_, Fate::Retire)
+        )
+    }
+
     /// The claim that gets an event if this fails, and the event's reason.
     pub(super) fn subject(&self) -> Option<(ObjectReference, &'static str)> {
         let (volume, reason) = match self {
@@ -43,12 +57,18 @@ impl Task {
     }
 }
 
-pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task> {
+pub(super) fn plan(
+    node: &str,
+    backup_quota: Option<u64>,
+    objects: &Objects,
+    disk: &Inventory,
+) -> Vec<Task> {
+    let refusals = backup_quota.map_or_else(Refusals::new, |bytes| quota::refusals(bytes, objects));
     let new = Vec::from_iter(
         objects
             .claims
             .iter()
-            .filter_map(|it| for_new_claim(node, it, objects)),
+            .filter_map(|it| for_new_claim(node, it, objects, disk, &refusals)),
     );
     let provisioned = new.iter().filter_map(|it| {
         if let Task::Provision(it) = it {
@@ -69,13 +89,12 @@ pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task>
         disk.images
             .iter()
             .filter(|image| !named.contains(image) && !may_be_unreadable(&image.volume, objects))
-            .cloned()
-            .map(Task::Retire),
+            .map(|image| Task::Unnamed(image.clone(), retention::fate(node, image, objects, disk))),
     );
     for volume in &objects.volumes.items {
         match disk.image(&volume.location) {
-            _ if !volume.is_wanted() => tasks.push(Task::Release(volume.clone())),
-            Some(image) => tasks.extend(for_image(volume, image, objects)),
+            _ if volume.is_obsolete() => tasks.push(Task::Release(volume.clone())),
+            Some(image) => tasks.extend(for_image(volume, image, objects, &refusals)),
             None if volume.is_bound() => {
                 let message = format!(
                     "the volume's data is not on {node}: restore it from a backup, or delete the claim"
@@ -102,8 +121,17 @@ fn may_be_unreadable(name: &str, objects: &Objects) -> bool {
         .may_have_unreadable(|metadata| metadata.name == name)
 }
 
-fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
+fn for_image(
+    volume: &Volume,
+    image: &Image,
+    objects: &Objects,
+    refusals: &Refusals<'_>,
+) -> Vec<Task> {
     let mut tasks = vec![Task::Keep(image.clone())];
+    let unrecorded = volume
+        .claim_record()
+        .filter(|it| image.claim.as_deref() != Some(it));
+    tasks.extend(unrecorded.map(|it| Task::Remember(image.clone(), it)));
     if image.is_read_only {
         tasks.push(Task::Repair(volume.clone(), image.clone()));
         return tasks;
@@ -114,7 +142,8 @@ fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
             if volume
                 .used()
                 .is_none_or(|it| it.abs_diff(used) > (used / 20).max(8 << 20))
-                || volume.has_snapshots() != image.has_snapshots =>
+                || volume.has_snapshots() != image.has_snapshots
+                || !volume.has_been_mounted() =>
         {
             tasks.push(Task::Report(volume.clone(), used, image.has_snapshots))
         }
@@ -125,9 +154,21 @@ fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
         .iter()
         .find(|claim| claim.metadata.uid == volume.claim_field("uid"));
     if let Some(bytes) = claim
-        .and_then(requested)
+        .and_then(VolumeClaim::requested)
         .filter(|it| *it > volume.capacity && volume.annotation(HELD).is_none())
     {
+        // A resize that has begun is finished.
+        if let Some(cause) = refusals
+            .get(volume.claim_field("uid"))
+            .filter(|_| image.bytes < bytes)
+        {
+            tasks.push(Task::Warn(
+                volume.claim_reference(),
+                "VolumeResizeFailed",
+                cause.clone(),
+            ));
+            return tasks;
+        }
         tasks.push(Task::Grow(
             volume.clone(),
             Image {
@@ -140,26 +181,22 @@ fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
     tasks
 }
 
-fn for_new_claim(node: &str, claim: &VolumeClaim, objects: &Objects) -> Option<Task> {
+fn for_new_claim(
+    node: &str,
+    claim: &VolumeClaim,
+    objects: &Objects,
+    disk: &Inventory,
+    refusals: &Refusals<'_>,
+) -> Option<Task> {
     let VolumeClaim { metadata, spec } = claim;
-    // Older charts use the annotation, which takes precedence.
-    let class = metadata
-        .annotations
-        .get("volume.beta.kubernetes.io/storage-class")
-        .unwrap_or(&spec.storage_class_name);
-    let class = objects
-        .classes
-        .iter()
-        .find(|candidate| candidate.metadata.name == *class)?;
-    let name = format!("pvc-{}", metadata.uid);
+    let class = claim.pending_class(&objects.classes)?;
+    let name = claim.new_volume_name();
     let mut unreadable = objects
         .volumes
         .unreadable
         .iter()
         .flat_map(|volume| &volume.metadata);
-    if !spec.volume_name.is_empty()
-        || metadata.deletion_timestamp.is_some()
-        || objects.volumes.items.iter().any(|it| it.name() == name)
+    if objects.volumes.items.iter().any(|it| it.name() == name)
         || unreadable.any(|volume| volume.name == name)
     {
         return None;
@@ -172,6 +209,18 @@ fn for_new_claim(node: &str, claim: &VolumeClaim, objects: &Objects) -> Option<T
             message.to_owned(),
         ));
     }
+    let without_btrfs = (class.has_backups() && !disk.has_btrfs).then(|| {
+        format!(
+            "{node} lacks Btrfs, which restore points need, so the claim waits for another worker: use the storage class \
+             {CLASS_WITHOUT_BACKUP}, or have the operator install btrfs-progs and the kernel module btrfs"
+        )
+    });
+    match claim.selected_node() {
+        // The scheduler skips this worker, and would only report a lack of space.
+        "" => return without_btrfs.map(|cause| Task::Warn(reference, "ProvisioningFailed", cause)),
+        selected if selected != node => return None,
+        _ => {}
+    }
     let spec = json!({
         "claimRef": reference,
         "accessModes": spec.access_modes,
@@ -179,16 +228,21 @@ fn for_new_claim(node: &str, claim: &VolumeClaim, objects: &Objects) -> Option<T
         "persistentVolumeReclaimPolicy": class.reclaim_policy,
         "mountOptions": class.mount_options,
     });
-    let bytes = requested(claim).filter(|_| metadata.annotation(SELECTED_NODE) == node)?;
-    let mut volume = Volume::new(&name, node, 0, bytes, spec);
-    if class
-        .parameters
-        .get("backup")
-        .is_some_and(|value| value == "false")
-    {
+    // The name contains the claim's UID, so an existing image is this claim's own.
+    let existing = retention::newest_copy(&name, disk);
+    let (copy, bytes) = match existing {
+        Some(image) => (image.copy, image.bytes),
+        None => (0, claim.requested()?),
+    };
+    let mut volume = Volume::new(&name, node, copy, bytes, spec);
+    if !class.has_backups() {
         volume.object["metadata"]["annotations"][BACKUP] = "false".into();
     }
-    Some(Task::Provision(volume))
+    let cause = without_btrfs.or_else(|| refusals.get(metadata.uid.as_str()).cloned());
+    Some(match cause.filter(|_| existing.is_none()) {
+        Some(cause) => Task::Refuse(volume, cause),
+        None => Task::Provision(volume),
+    })
 }
 
 fn unsupported(claim: &ClaimSpec, class: &StorageClass) -> Option<&'static str> {
@@ -229,8 +283,12 @@ fn unsupported(claim: &ClaimSpec, class: &StorageClass) -> Option<&'static str> 
         .find_map(|(applies, message)| applies.then_some(message))
 }
 
-fn requested(claim: &VolumeClaim) -> Option<u64> {
-    volume::bytes(claim.spec.resources.requests.storage.as_ref()?).map(volume::image_size)
+/// The size of the largest claim of this class that the scheduler may send here.
+pub(super) fn room_for(class: &StorageClass, disk: &Inventory) -> u64 {
+    match disk.images.len() < MAX_PER_WORKER && (disk.has_btrfs || !class.has_backups()) {
+        true => disk.room,
+        false => 0,
+    }
 }
 
 /// Whether a pod uses a volume, and a controller would replace it.
@@ -272,173 +330,4 @@ pub(super) fn label_changes(
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::kube_api::from_json;
-    use crate::kube_api::scripted::{damaged, decoded, listed, stored};
-
-    fn class() -> Value {
-        json!({"metadata": {"name": "c"}, "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Retain", "mountOptions": ["noatime"]})
-    }
-
-    fn claim() -> Value {
-        json!({
-            "metadata": {"namespace": "shop", "name": "data", "uid": "1", "annotations": {SELECTED_NODE: "w1"}},
-            "spec": {"storageClassName": "c", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1G"}}},
-        })
-    }
-
-    fn objects() -> Objects {
-        Objects {
-            classes: decoded(&[class()]),
-            claims: decoded(&[claim()]),
-            ..Objects::default()
-        }
-    }
-
-    #[test]
-    fn the_image_of_an_unreadable_volume_is_neither_retired_nor_replaced() {
-        let volume = stored(Volume::new("pvc-1", "w1", 7, 1 << 30, json!({})).object);
-        let images = ["pvc-1", "deleted"].map(|name| Image {
-            volume: name.to_owned(),
-            copy: 7,
-            ..Image::default()
-        });
-        let disk = Inventory {
-            images: images.to_vec(),
-            ..Inventory::default()
-        };
-        let mut without_copy = volume.clone();
-        without_copy["metadata"]["annotations"].take();
-        let mut odd_volumes = damaged(&volume, &["/spec", "/spec/local", "/spec/capacity"]);
-        odd_volumes.push(without_copy);
-        for odd in odd_volumes {
-            let objects = Objects {
-                volumes: listed(&[odd]),
-                ..objects()
-            };
-            assert_eq!(
-                plan("w1", &objects, &disk),
-                [Task::Retire(images[1].clone())]
-            );
-        }
-        for unnamed in damaged(&volume, &["/metadata", "/metadata/name"]) {
-            let objects = Objects {
-                volumes: listed(&[unnamed]),
-                ..Objects::default()
-            };
-            assert_eq!(plan("w1", &objects, &disk), []);
-        }
-    }
-
-    #[test]
-    fn only_the_selected_worker_provisions_a_claim() {
-        assert_eq!(plan("w2", &objects(), &Inventory::default()), []);
-        let [Task::Provision(volume)] = &plan("w1", &objects(), &Inventory::default())[..] else {
-            panic!()
-        };
-        assert_eq!(
-            (volume.claim(), volume.capacity),
-            ("shop/data".to_owned(), 954 << 20)
-        );
-        assert_eq!(
-            volume.object["spec"]["persistentVolumeReclaimPolicy"],
-            "Retain"
-        );
-        assert_eq!(volume.object["spec"]["mountOptions"], json!(["noatime"]));
-        assert_eq!(
-            volume.object["spec"]["claimRef"],
-            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "shop", "name": "data", "uid": "1"})
-        );
-        assert_eq!(
-            json!(volume.claim_reference()),
-            volume.object["spec"]["claimRef"]
-        );
-    }
-
-    #[test]
-    fn an_unsupported_claim_gets_an_event_and_no_volume() {
-        let fields = json!({"accessModes": ["ReadWriteMany"], "volumeMode": "Block", "dataSource": {"name": "a"}, "dataSourceRef": {"apiGroup": null, "name": "a"}, "volumeAttributesClassName": "a", "selector": {"matchLabels": {}}});
-        for (field, value) in fields.as_object().unwrap() {
-            let mut objects = objects();
-            let mut claim = claim();
-            claim["spec"][field] = value.clone();
-            objects.claims = decoded(&[claim]);
-            assert!(
-                matches!(
-                    plan("w1", &objects, &Inventory::default())[..],
-                    [Task::Warn(..)]
-                ),
-                "{field}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_class_can_turn_backups_off_and_has_no_other_parameter() {
-        let is_backed_up = |parameters| {
-            let mut objects = objects();
-            let mut class = class();
-            class["parameters"] = parameters;
-            objects.classes = decoded(&[class]);
-            match &plan("w1", &objects, &Inventory::default())[0] {
-                Task::Provision(volume) => Some(volume.is_backed_up()),
-                _ => None,
-            }
-        };
-        assert_eq!(is_backed_up(Value::Null), Some(true));
-        assert_eq!(is_backed_up(json!({"backup": "false"})), Some(false));
-        assert_eq!(is_backed_up(json!({"backup": "no"})), None);
-        assert_eq!(is_backed_up(json!({"type": "ssd"})), None);
-    }
-
-    #[test]
-    fn a_repair_deletes_only_the_volumes_pods_that_would_be_replaced() {
-        let claim = json!({"claimRef": {"namespace": "shop", "name": "data", "uid": "1"}});
-        let volume = Volume::new("pvc-1", "w1", 0, 1 << 30, claim);
-        let is_deleted = |namespace, claim, is_controlled| {
-            let metadata =
-                json!({"namespace": namespace, "ownerReferences": [{"controller": is_controlled}]});
-            let spec = json!({"volumes": [{"persistentVolumeClaim": {"claimName": claim}}]});
-            is_replaceable_user(
-                &from_json(&json!({"metadata": metadata, "spec": spec})).unwrap(),
-                &volume,
-            )
-        };
-        assert!(is_deleted("shop", "data", true));
-        assert!(!is_deleted("shop", "data", false));
-        assert!(!is_deleted("shop", "log", true));
-        assert!(!is_deleted("other", "data", true));
-    }
-
-    proptest! {
-        #[test]
-        fn only_the_named_copy_is_served_and_bound_data_is_never_replaced(
-            copies in proptest::collection::btree_set(0..3_u64, 0..3),
-            mounted in 0..4_u64,
-            (is_held, is_deleted, has_label) in any::<(bool, bool, bool)>(),
-        ) {
-            let spec = json!({"claimRef": {"uid": "1"}, "persistentVolumeReclaimPolicy": "Delete"});
-            let mut volume = Volume::new("pvc-1", "w1", 1, 1 << 30, spec);
-            volume.object["metadata"]["annotations"][HELD] = json!(is_held.then_some("yes"));
-            volume.object["metadata"]["deletionTimestamp"] = json!(is_deleted.then_some("now"));
-            let image = |&copy| Image { volume: "pvc-1".to_owned(), copy, used: (copy == mounted).then_some(0), ..Image::default() };
-            let disk = Inventory { images: copies.iter().map(image).collect(), ..Inventory::default() };
-            let objects = Objects { volumes: listed(&[stored(volume.object)]), ..objects() };
-            for task in plan("w1", &objects, &disk) {
-                match task {
-                    Task::Mount(_, image) => prop_assert_eq!(image.copy, 1),
-                    Task::Retire(image) => prop_assert_ne!(image.copy, 1),
-                    task => prop_assert!(!matches!(task, Task::Provision(_) | Task::Release(_))),
-                }
-            }
-            let label = volume::node_label("pvc-1");
-            let node = json!({"metadata": {"labels": {if has_label { &label } else { "other" }: ""}}});
-            let changes = label_changes(&from_json(&node).unwrap(), &objects.volumes.items, &disk);
-            prop_assert_eq!(changes.get(&label).map_or(has_label, Value::is_string), mounted == 1 && copies.contains(&1) && !is_held);
-            prop_assert!(!changes.contains_key("other"));
-        }
-    }
-}
+mod tests;

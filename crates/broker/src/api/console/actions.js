@@ -162,8 +162,8 @@ export function deleteRestorePoint(context, name) {
 }
 
 /** @param {import("./types").RestorePoint} point */
-function pointLabel({ time, bytes, names, undo, unreadable }) {
-  const parts = [time.replace("T", " ").replace("Z", " UTC"), `${Math.ceil(bytes / 2 ** 20)} MiB`, ...names, undo && "undo point", unreadable && "unreadable"];
+function pointLabel({ time, bytes, names, undo, superseded, unreadable }) {
+  const parts = [time.replace("T", " ").replace("Z", " UTC"), `${Math.ceil(bytes / 2 ** 20)} MiB`, ...names, undo && "undo point", superseded && "superseded by a restore", unreadable && "unreadable"];
   return parts.filter(Boolean).join(" · ");
 }
 
@@ -172,7 +172,7 @@ function pointLabel({ time, bytes, names, undo, unreadable }) {
  * @param {import("./types").Volume} volume
  */
 export function restore(context, { claim, restore_points }) {
-  const ordinary = restore_points.find((it) => !it.undo && !it.unreadable);
+  const ordinary = restore_points.find((it) => !it.undo && !it.superseded && !it.unreadable);
   const time = select("backup", restore_points.map((it) => [it.time, pointLabel(it)]), ordinary?.time);
   const copy = input({ name: "as" });
   const undo = select("without_undo", [["", "Keep it for a day, in an undo point"], ["true", "Delete it"]]);

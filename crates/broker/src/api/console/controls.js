@@ -149,7 +149,7 @@ export function maintenanceWindow(parameter) {
  * @returns {Control}
  */
 export function dataLoss({ name, label, value }) {
-  const options = new Map([["", "The operator's default"], ["0", "Never"], ["30m", "If at most 30 minutes of writes are lost"], ["2h", "If at most 2 hours of writes are lost"], ["1d", "If at most a day of writes is lost"]]);
+  const options = new Map([["", "Only if its disk is gone"], ["0", "Never"], ["30m", "If at most 30 minutes of writes are lost"], ["2h", "If at most 2 hours of writes are lost"], ["1d", "If at most a day of writes is lost"]]);
   if (value !== undefined) {
     options.delete("");
     options.set(value, options.get(value) ?? `If at most ${value} of writes is lost`);
@@ -165,7 +165,7 @@ export function dataLoss({ name, label, value }) {
 export function acceptedLosses({ name, label, claims }) {
   if (claims.length === 0) return null;
   const boxes = claims.map((it) => box("checkbox", name, it, false));
-  const hint = "Only for fewer workers, or a worker that is down. A volume that cannot be moved is then deleted with its worker";
+  const hint = "Only for fewer workers, or a worker that is down. A volume that cannot be moved is then restored from its backup, or else deleted with its worker";
   return { node: group(label, hint, ...boxes.map((it) => choice(it, it.value))), read: () => (checked(boxes).length > 0 ? checked(boxes) : undefined) };
 }
 

@@ -72,7 +72,7 @@ export interface AccessLog { requests: LoggedRequest[]; partial: boolean; hosts:
 export interface ApiToken { name: string; role: string; clusters: string[] | null; created_by: string; expires: string; expired: boolean; last_used: string | null }
 export interface ListedSession { id: string; current: boolean; started: string | null; address: string | null; user_agent: string | null; expires: string }
 
-export interface RestorePoint { time: string; bytes: number; names: string[]; undo: boolean; unreadable: boolean; captured_with: string[] }
+export interface RestorePoint { time: string; bytes: number; names: string[]; undo: boolean; superseded: string | null; unreadable: boolean; captured_with: string[] }
 export interface Volume { claim: string; node: string | null; restore_points: RestorePoint[] }
 export interface Credential { name: string; role: string; namespace: string | null; state: string; created_by: string | null; downloaded_by: string[]; expires: string | null }
 export interface Token { server: string; certificate_authority_data: string | null }

@@ -162,7 +162,7 @@ impl Member {
 
     /// Whose quota a new cluster counts against.
     pub(super) fn tenant(&self) -> &str {
-        self.account.tenant.as_ref().unwrap_or(&self.account.name)
+        self.account.own_tenant()
     }
 
     /// The cluster in the path, even if it is deleted.

@@ -1,7 +1,6 @@
 //! `/v1/accounts/ACCOUNT/clusters/NAME/logs`. The broker keeps no lines: each request asks the routers.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -10,8 +9,8 @@ use axum::extract::{Query, State};
 use config::error::quoted;
 use config::net::HostName;
 use serde::Deserialize;
-use tenant_api::AccessLog;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tenant_api::{AccessLog, Role};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::access::{ClusterPath, Member};
@@ -20,6 +19,7 @@ use super::{Api, reports};
 use crate::decisions::access_log;
 use crate::model::access_log::{Cursor, LogQuery};
 use crate::model::rejection::Rejection;
+use crate::shared::Shares;
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 1000;
@@ -30,8 +30,7 @@ const MIN_QUERY_TIME: Duration = Duration::from_millis(200);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The turns of each tenant's readers, so that they cannot occupy the broker's threads or the routers.
-#[derive(Default)]
-pub(super) struct Readers(Mutex<HashMap<String, Arc<Semaphore>>>);
+pub(super) struct Readers(Shares);
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -63,7 +62,7 @@ pub(super) async fn get_access_log(
     let query = filter.into_query(cluster.name.clone())?;
     let turn = api.log_readers.turn(member.tenant()).await?;
     let earliest_end = Instant::now() + MIN_QUERY_TIME;
-    let broker = Arc::clone(&api.broker);
+    let (broker, is_admin) = (Arc::clone(&api.broker), member.role == Role::Admin);
     // The turn outlasts a client that disconnects.
     let read = tokio::task::spawn_blocking(move || {
         let logs = broker.driver.access_log(&query);
@@ -75,6 +74,9 @@ pub(super) async fn get_access_log(
         let probe = reports::probe_host(&cluster);
         log.requests.retain(|it| it.host != probe);
         log.hosts.retain(|it| it.host != probe);
+        if !is_admin {
+            access_log::remove_queries(&mut log);
+        }
         log
     });
     Ok(Json(read.await.map_err(|_| Rejection::Unavailable)?))
@@ -110,14 +112,15 @@ impl Filter {
     }
 }
 
+impl Default for Readers {
+    fn default() -> Self {
+        Self(Shares::new(QUERIES_PER_TENANT))
+    }
+}
+
 impl Readers {
     async fn turn(&self, tenant: &str) -> Result<OwnedSemaphorePermit, Error> {
-        let turns = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let turns = all.entry(tenant.to_owned());
-            Arc::clone(turns.or_insert_with(|| Arc::new(Semaphore::new(QUERIES_PER_TENANT))))
-        };
-        let turn = timeout(QUEUE_TIMEOUT, turns.acquire_owned()).await;
+        let turn = timeout(QUEUE_TIMEOUT, self.0.of(tenant).acquire_owned()).await;
         turn.ok()
             .and_then(Result::ok)
             .ok_or_else(|| Error::too_many("of your users are reading access logs", 1))

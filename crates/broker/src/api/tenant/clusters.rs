@@ -70,7 +70,7 @@ pub(super) async fn list_clusters(
     Ok(Json(Clusters {
         clusters: all
             .iter()
-            .map(|it| reports::summary(it, &broker.plans, &at))
+            .map(|it| reports::summary(it, broker.view.awaited(it), &broker.plans, &at))
             .collect(),
         quota: Usage {
             clusters: quota.clusters,
@@ -277,7 +277,7 @@ pub(super) async fn list_volumes(
     if is_stale {
         instances::refresh_for_reader(transaction, &cluster).await;
     }
-    let points = read_restore_points(Arc::clone(&api.broker), cluster.name.clone()).await?;
+    let points = read_restore_points(&api.broker, &cluster).await?;
     Ok(Json(reports::volumes(&cluster, points, is_stale)))
 }
 
@@ -312,6 +312,7 @@ impl Api {
     fn reply(&self, cluster: &record::Cluster) -> Reply {
         Ok(Json(reports::cluster(
             cluster,
+            self.broker.view.awaited(cluster),
             &self.broker.plans,
             &self.broker.view.situation(),
         )))

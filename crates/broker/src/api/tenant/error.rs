@@ -46,6 +46,7 @@ impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
         let status = match rejection {
             Rejection::Invalid(_) => StatusCode::BAD_REQUEST,
+            Rejection::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Rejection::NotFound(_) | Rejection::Gone(_) => StatusCode::NOT_FOUND,
             // The handler found the cluster, so its deletion has finished since.
             Rejection::NoInstance => {
@@ -123,6 +124,7 @@ impl utoipa::IntoResponses for Error {
                 409,
                 "The name is in use, or another operation is in progress",
             ),
+            (413, "The body is too large"),
             (415, "The Content-Type is not JSON"),
             (
                 422,
@@ -149,6 +151,9 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "the body must have the Content-Type application/json",
             )),
+            Err(error) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => {
+                Err(Rejection::BodyTooLarge.into())
+            }
             Err(error) => Err(Error::new(StatusCode::BAD_REQUEST, error.body_text())),
         }
     }

@@ -14,8 +14,10 @@ use crate::decisions::{applications, gate};
 use crate::driver::{ReleaseFeatures, RestorePoint};
 use crate::fleet::{self, Condition, notices};
 use crate::model::clock::{Millis, rfc3339_seconds};
+use crate::model::parameters::is_claim_or_volume;
 use crate::model::record::{
-    Binding, Cluster, Operation, OperationKind, OperationState, Phase, Slot, SlotState, Stage,
+    Binding, Chore, Cluster, Operation, OperationKind, OperationState, Phase, Slot, SlotState,
+    Stage,
 };
 use crate::model::situation::Situation;
 
@@ -45,7 +47,12 @@ pub(super) fn plans(plans: &PlansFile, features: ReleaseFeatures) -> wire::Plans
     }
 }
 
-pub(super) fn summary(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) -> wire::Summary {
+pub(super) fn summary(
+    cluster: &Cluster,
+    awaited: Option<Chore>,
+    plans: &PlansFile,
+    at: &Situation<'_>,
+) -> wire::Summary {
     let (shape, latest, state) = (&cluster.shape, plans.latest(), state(cluster, at));
     let mut notices = notices::all(cluster, at);
     if state == State::Unhealthy && !cluster.is_healthy() {
@@ -71,7 +78,7 @@ pub(super) fn summary(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
         upgrade: is_behind.then(|| latest.kubernetes.to_string()),
         workers: shape.workers.max(1),
         size: shape.size.to_string(),
-        operation: operation(cluster, &cluster.operation),
+        operation: operation(cluster, &cluster.operation, awaited),
         notices,
         restorable_until: gate::purge_at(cluster, at)
             .filter(|_| is_restorable)
@@ -101,7 +108,12 @@ pub(super) fn api_url(cluster: &Cluster) -> String {
     format!("https://{}", api_host(cluster))
 }
 
-pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) -> wire::Cluster {
+pub(super) fn cluster(
+    cluster: &Cluster,
+    awaited: Option<Chore>,
+    plans: &PlansFile,
+    at: &Situation<'_>,
+) -> wire::Cluster {
     let health = cluster
         .health
         .as_ref()
@@ -126,7 +138,7 @@ pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
         usage: health.and_then(|it| Some(it.usage.get(&slot.name)?.resources)),
     };
     wire::Cluster {
-        summary: summary(cluster, plans, at),
+        summary: summary(cluster, awaited, plans, at),
         api: api_url(cluster),
         apps: format!("*-apps-{}", host_suffix(cluster)),
         parameters: json!(cluster.shape.parameters)
@@ -149,7 +161,7 @@ pub(super) fn cluster(cluster: &Cluster, plans: &PlansFile, at: &Situation<'_>) 
         history: cluster
             .history
             .iter()
-            .map(|it| operation(cluster, it))
+            .map(|it| operation(cluster, it, awaited))
             .collect(),
         undelete_seconds: at.config.backups.undelete_within.as_secs(),
         applications: health
@@ -184,7 +196,7 @@ pub(super) fn volumes(
         for claim in cluster
             .claims_on(&slot.name)
             .iter()
-            .filter(|it| it.contains('/'))
+            .filter(|it| is_claim_or_volume(it))
         {
             all.entry(claim.clone()).or_default().node = Some(slot.name.clone());
         }
@@ -256,7 +268,7 @@ fn node_state(cluster: &Cluster, slot: &Slot, at: &Situation<'_>) -> &'static st
     }
 }
 
-fn operation(cluster: &Cluster, operation: &Operation) -> wire::Operation {
+fn operation(cluster: &Cluster, operation: &Operation, awaited: Option<Chore>) -> wire::Operation {
     let plain_request = match operation.kind {
         OperationKind::Create => "Create the cluster",
         OperationKind::Delete => "Delete the cluster",
@@ -272,7 +284,7 @@ fn operation(cluster: &Cluster, operation: &Operation) -> wire::Operation {
             OperationState::Failed => wire::OperationState::Failed,
         }
         .into(),
-        description: describe_in(cluster, operation),
+        description: describe_in(cluster, operation, awaited),
         started: rfc3339_seconds(operation.started),
         request: Some(
             operation

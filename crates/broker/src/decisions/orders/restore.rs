@@ -1,8 +1,10 @@
 //! Who may restore a deleted cluster, and from which backup.
 
 use config::broker::PlansFile;
+use tenant_api::without_zone;
 
 use super::{Order, plan, reshape};
+use crate::decisions::gate;
 use crate::model::clock::{rfc3339, rfc3339_seconds};
 use crate::model::parameters::invalid;
 use crate::model::record::{Backup, Cluster, OperationKind, Phase};
@@ -77,9 +79,16 @@ pub(crate) fn undelete(
     if cluster.backups.is_empty() {
         return Err(refuse("it has no backup"));
     }
+    // The release of a kept host may be under way, and cannot be taken back.
+    let has_expired = gate::purge_at(cluster, at).is_some_and(|it| it <= at.now);
+    if has_expired && cluster.phase == Phase::Deleted && !cluster.kept_hosts.is_empty() {
+        return Err(refuse(
+            "`backups.undelete_within` has passed, and the hosts that were kept for its data are being released",
+        ));
+    }
     let is_wanted = |backup: &&Backup| {
         wanted.is_none_or(|it| {
-            it.ends_with(&backup.file) || rfc3339(backup.taken).starts_with(&as_rfc3339(it))
+            it.ends_with(&backup.file) || rfc3339(backup.taken).starts_with(&without_zone(it))
         })
     };
     let backup = cluster.backups.iter().find(is_wanted).ok_or_else(|| {
@@ -111,11 +120,4 @@ pub(crate) fn undelete(
     cluster.begin(OperationKind::Create, at.now);
     cluster.operation.request = Some(request);
     Ok(())
-}
-
-/// Accepts a time as `fleet status` prints it, and one without fractions of a second.
-fn as_rfc3339(time: &str) -> String {
-    time.trim_end_matches(" UTC")
-        .trim_end_matches('Z')
-        .replace(' ', "T")
 }

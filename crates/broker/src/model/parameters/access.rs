@@ -40,24 +40,25 @@ impl Access {
         let namespace: Option<String> = field(given, "namespace")?;
         let checked = namespace.as_deref().map_or(Ok(()), check_label);
         checked.map_err(|reason| invalid("namespace", reason))?;
-        let lifetime = match field::<String>(given, "expires")? {
-            Some(text) => parse_duration(&text, Service::BINDING_LIFETIMES)
-                .map_err(|reason| invalid("expires", reason))?,
-            None => default_lifetime,
-        };
-        if !Service::BINDING_LIFETIMES.contains(&lifetime) {
+        let parse = |text: String| parse_duration(&text, Service::BINDING_LIFETIMES);
+        let lifetime = field::<String>(given, "expires")?.map(parse).transpose();
+        let lifetime = lifetime.map_err(|reason| invalid("expires", reason))?;
+        if lifetime.is_some_and(|it| !Service::BINDING_LIFETIMES.contains(&it)) {
             return Err(invalid("expires", "must be between 10m and 365d"));
         }
         Ok(Self {
             role,
             namespace,
-            lifetime_seconds: lifetime.as_secs(),
+            lifetime_seconds: lifetime.unwrap_or(default_lifetime).as_secs(),
         })
     }
 
     /// The parameters that request this access.
     pub(crate) fn parameters(&self) -> Value {
-        let mut parameters = json!({"role": self.role, "expires": expires(self.lifetime_seconds)});
+        let mut parameters = json!({"role": self.role});
+        if self.lifetime_seconds <= Service::BINDING_LIFETIMES.end().as_secs() {
+            parameters["expires"] = json!(expires(self.lifetime_seconds));
+        }
         if let Some(namespace) = &self.namespace {
             parameters["namespace"] = json!(namespace);
         }

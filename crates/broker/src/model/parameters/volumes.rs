@@ -3,7 +3,7 @@
 use config::net::kinds::check_label;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use tenant_api::{parse_point_name, parse_point_time};
+use tenant_api::{is_unclaimed_volume, parse_point_name, parse_point_time};
 
 use super::{MAX_CLAIMS, field, invalid};
 use crate::model::rejection::Rejection;
@@ -66,6 +66,11 @@ impl VolumeRequest {
         matches!(self, Self::Restore { claims, is_without_undo: false, .. } if claims.iter().any(|it| it.new_name.is_none()))
     }
 
+    /// Whether it changes the hosts, and so takes their locks.
+    pub(crate) fn locks_hosts(&self) -> bool {
+        matches!(self, Self::Restore { .. } | Self::Convert(_))
+    }
+
     /// What it does, and what it has done, in words for the tenant.
     pub(crate) fn titles(&self) -> [&'static str; 2] {
         match self {
@@ -73,6 +78,10 @@ impl VolumeRequest {
             Self::BackUp | Self::BackUpAs(_) => {
                 ["Backing up the volumes", "The volumes are backed up"]
             }
+            Self::Restore { claims, .. } if claims.iter().all(|it| it.new_name.is_some()) => [
+                "Restoring volumes",
+                "The volumes are restored into new claims",
+            ],
             Self::Restore { .. } => [
                 "Restoring volumes",
                 "The volumes are restored, and their pods are starting",
@@ -135,10 +144,17 @@ fn restore(
     claims: Vec<ClaimRestore>,
     given: &Map<String, Value>,
 ) -> Result<VolumeRequest, Rejection> {
-    let is_valid =
-        |it: &ClaimRestore| is_claim(&it.claim) && it.new_name.as_deref().is_none_or(is_name);
-    if !(1..=MAX_CLAIMS).contains(&claims.len()) || !claims.iter().all(is_valid) {
+    let is_source = |name: &str| is_claim(name) || (is_name(name) && is_unclaimed_volume(name));
+    if !(1..=MAX_CLAIMS).contains(&claims.len()) || !claims.iter().all(|it| is_source(&it.claim)) {
         return Err(invalid("restore_volumes", RESTORES));
+    }
+    let mut new_names = claims.iter().filter_map(|it| it.new_name.as_deref());
+    if let Some(name) = new_names.find(|it| !is_name(it)) {
+        let reason = format!(
+            "{} is not a claim's name: use lower-case letters, digits, hyphens and dots, and no namespace",
+            config::error::quoted(name)
+        );
+        return Err(invalid("restore_volumes", reason));
     }
     let mut targets = Vec::from_iter(claims.iter().filter_map(|it| {
         let (namespace, name) = it.claim.split_once('/')?;

@@ -33,7 +33,7 @@ pub struct Cluster {
     pub space: Option<String>,
     /// Until a restore has succeeded: the instance ID that it was deleted with.
     pub former_instance_id: Option<String>,
-    /// The backup to restore. `None`: the newest.
+    /// The backup to restore. `None`: the newest. A running cluster has one while its control plane is being restored.
     pub restore_from: Option<String>,
     /// The plan's ID and the parameters of the order, to recognise a repeat.
     pub order: (String, Parameters),
@@ -73,6 +73,9 @@ pub struct Cluster {
     /// The volumes that were given up, newest first.
     #[serde(default)]
     pub losses: Vec<Loss>,
+    /// When its control plane was last restored on new masters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub control_plane_restored: Option<Millis>,
     /// Its hosts, oldest first.
     pub slots: Vec<Slot>,
     /// Its former hosts that are kept for their data, oldest first.
@@ -170,6 +173,9 @@ pub struct Health {
     pub failed: BTreeMap<String, Millis>,
     /// Since when no API server has responded.
     pub unknown_since: Option<Millis>,
+    /// The hosts that SSH could not reach.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<String>,
     /// The tenant's own mistakes.
     pub tenant_problems: Vec<String>,
     /// The codes of `problems`, in their order.
@@ -181,10 +187,13 @@ pub struct Health {
     /// Those domains, and the ones that are served.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<super::Domain>,
-    /// Some of each node's bound claims. For reports only: the gate needs fresh facts.
+    /// Some of each node's bound claims, as of the last check that could list them. The gate needs fresh facts instead.
     pub claims: BTreeMap<String, Vec<String>>,
     /// Those that would be lost with a node, for the nodes where that is not all of them.
     pub at_risk: BTreeMap<String, Vec<String>>,
+    /// By worker that is down and has claims.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub waiting: BTreeMap<String, super::WaitingVolumes>,
     /// What the tenant must know about its volumes.
     pub volume_notices: Vec<String>,
     /// Whether a replacement or a rollback can take its next step.
@@ -216,6 +225,9 @@ pub struct Loss {
     pub claims: Vec<String>,
     /// Whether the operator accepted it, or else the tenant.
     pub by_operator: bool,
+    /// Whether nobody had to accept it, because the host's disk was gone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_lost: bool,
 }
 
 /// What an `apply` would do.
@@ -306,6 +318,12 @@ impl Chore {
 }
 
 impl Cluster {
+    /// Whether a certificate expires so soon that its renewal waits for no rollout and no pause.
+    pub(crate) fn has_expiring_certificate(&self) -> bool {
+        let days = self.health.as_ref().and_then(|it| it.certificate_days);
+        days.is_some_and(|it| it <= 21)
+    }
+
     /// Whether the tenant, the plan or the shared settings restrict its pods.
     pub(crate) fn has_pod_security(&self) -> bool {
         let level = self.setting("pod_security").and_then(|it| it.as_str());
@@ -401,6 +419,22 @@ impl Cluster {
     /// Since when checks have found a node down.
     pub(crate) fn down_since(&self, node: &str) -> Option<Millis> {
         self.health.as_ref()?.down.get(node).copied()
+    }
+
+    /// Whether the last check could not reach a node's host over SSH.
+    pub(crate) fn is_unreachable(&self, node: &str) -> bool {
+        let mut unreachable = self.health.iter().flat_map(|it| &it.unreachable);
+        unreachable.any(|it| it == node)
+    }
+
+    /// Since when no API server has responded to the checks.
+    pub(crate) fn without_api_since(&self) -> Option<Millis> {
+        self.health.as_ref()?.unknown_since
+    }
+
+    /// Whether its lost masters have left, and their substitutes may not have its data yet.
+    pub(crate) fn is_restoring_control_plane(&self) -> bool {
+        self.phase == Phase::Running && self.restore_from.is_some()
     }
 
     /// The claims on a node whose volumes, at the last check, could be neither moved nor restored.
@@ -534,6 +568,14 @@ impl Shape {
             (Role::Single, Plan::Single) | (Role::Master, Plan::Clustered) => self.masters,
             (Role::Worker, _) => self.workers,
             _ => 0,
+        }
+    }
+
+    /// The role of the hosts that run the control plane.
+    pub(crate) fn master_role(&self) -> Role {
+        match self.topology {
+            Plan::Single => Role::Single,
+            Plan::Clustered => Role::Master,
         }
     }
 

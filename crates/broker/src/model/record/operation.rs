@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::clock::{self, Millis};
-use crate::model::failure::Failure;
+use crate::model::failure::{Failure, LockHolder};
 use crate::model::random;
 
 /// What `last_operation` reports on.
@@ -35,6 +35,33 @@ pub struct Operation {
     /// Who has cancelled it. It stays in progress until its job has stopped, so that no later operation overlaps that job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancelled_by: Option<String>,
+    /// For a delete: set if the operator has ordered it without a final backup of etcd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip_backup: Option<SkipBackup>,
+    /// The lock that stopped its last try.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock_wait: Option<LockWait>,
+}
+
+/// An operation's wait for the lock of a host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockWait {
+    /// Since when every try has found a host locked.
+    pub since: Millis,
+    /// Who held the lock at the last try.
+    pub holder: LockHolder,
+    /// The details, for the operator.
+    pub message: String,
+}
+
+/// What a delete without a final backup does with the hosts whose volumes its last restore point lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SkipBackup {
+    /// They are kept as they are.
+    KeepHosts,
+    /// They are released like the others.
+    AcceptDataLoss,
 }
 
 /// The kinds of [`Operation`].
@@ -87,6 +114,8 @@ impl Operation {
             requested_by: None,
             failed_step: None,
             cancelled_by: None,
+            lock_wait: None,
+            skip_backup: None,
         }
     }
 
@@ -106,6 +135,17 @@ impl Operation {
         self.state = OperationState::Succeeded;
         self.failure = None;
         self.failed_step = None;
+        self.lock_wait = None;
+    }
+
+    /// Notes whether a lock has stopped the last try.
+    pub(crate) fn note_lock(&mut self, failure: &Failure, now: Millis) {
+        let since = self.lock_wait.as_ref().map_or(now, |it| it.since.min(now));
+        self.lock_wait = failure.lock_holder().map(|holder| LockWait {
+            since,
+            holder,
+            message: failure.message.clone(),
+        });
     }
 
     /// Records a failed attempt. Without `retry_in`, it was the last.

@@ -32,12 +32,31 @@ pub struct Slot {
     pub request: Option<ReplaceRequest>,
     /// The volumes on it that may be lost. It expires with the request or the update that gave it.
     pub consent: Option<Consent>,
-    /// The claims that were restored from backups in its place. Its disk has their newer data.
+    /// The claims of which its disk has writes that neither a volume in service nor a backup has, as after a restore in its place.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rolled_back: Vec<String>,
+    /// Whether its cluster is deleted without the tenant's consent, and its disk may have writes that no backup has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_consent: bool,
+    /// Whether the final restore point of that delete has all its known volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backed_up: bool,
+    /// Who has reported that its disk is gone. The report is void once the host responds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_loss: Option<DiskLoss>,
 }
 
-/// A host that has left the cluster, and is not released yet because of the data on its disk. It is never contacted.
+/// The source of a report that a host's disk is gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DiskLoss {
+    /// The provider has listed the host as lost.
+    Provider,
+    /// The operator, who may be mistaken, so the host is kept for a while.
+    Operator,
+}
+
+/// A host that has left the cluster, and is not released yet because of the data on its disk. It is contacted only to back that up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptHost {
     /// The node's name.
@@ -50,6 +69,19 @@ pub struct KeptHost {
     pub since: Millis,
     /// Whether the operator has given up its data.
     pub is_given_up: bool,
+    /// Whether nobody has accepted the loss of that data. The host is then kept for as long as the cluster can be restored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_consent: bool,
+    /// Whether a restore point has its volumes by now. If it awaits consent, `claims` then has only those that cannot be backed up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backed_up: bool,
+}
+
+impl KeptHost {
+    /// Whether its data is neither given up nor all in a restore point. One that awaits consent may have host paths that no check saw.
+    pub(crate) fn is_needed(&self) -> bool {
+        !self.is_given_up && (self.awaits_consent || !self.is_backed_up)
+    }
 }
 
 /// The states of a [`Slot`].
@@ -113,7 +145,15 @@ impl Slot {
             request: None,
             consent: None,
             rolled_back: Vec::new(),
+            awaits_consent: false,
+            is_backed_up: false,
+            disk_loss: None,
         }
+    }
+
+    /// Whether its host must be kept for the data on its disk when it leaves.
+    pub(crate) fn has_unsaved_data(&self) -> bool {
+        self.awaits_consent || !self.rolled_back.is_empty()
     }
 
     /// Whether the loss of this claim's volume is accepted.

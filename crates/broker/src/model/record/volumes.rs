@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::clock::Millis;
+use crate::model::failure::Failure;
 use crate::model::parameters::VolumeRequest;
 
 /// What the broker knows of a cluster's volumes. Unlike their annotations, a tenant cannot change it.
@@ -11,6 +12,10 @@ use crate::model::parameters::VolumeRequest;
 pub struct Volumes {
     /// Whether the last health check found any that should have backups.
     pub exist: bool,
+    /// A checksum of those claims' names.
+    pub claims_checksum: u32,
+    /// When a check last found that checksum changed.
+    pub claims_changed: Millis,
     /// When their last backup began.
     pub last_run: Millis,
     /// The size of their backups.
@@ -27,6 +32,35 @@ pub struct Volumes {
     pub progress: Option<String>,
     /// What the cluster's update does, if it concerns only volumes.
     pub request: Option<VolumeRequest>,
+    /// The latest restore points of superseded data, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub superseded: Vec<SupersededData>,
+    /// Why the last attempt to take such a point failed, unless its host was merely unreachable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub superseded_failure: Option<Failure>,
+}
+
+/// A restore point with the data that a worker still had when it returned after a restore in its place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SupersededData {
+    /// The restore point's name.
+    pub point: String,
+    /// The worker.
+    pub node: String,
+    /// The claims.
+    pub claims: Vec<String>,
+}
+
+/// What waits for a worker that is down, and what a restore in its place would lose.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WaitingVolumes {
+    /// Some of the pods that use its volumes.
+    pub pods: Vec<String>,
+    /// The time of the oldest among their newest restore points.
+    pub backed_up: Option<Millis>,
+    /// Some of the claims that have no restore point.
+    pub without_backup: Vec<String>,
 }
 
 /// One volume's backups.

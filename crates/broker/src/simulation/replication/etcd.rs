@@ -1,11 +1,12 @@
 //! The simulated store, which follows the rules of [`store::Transaction`], and a broker's unreliable connection to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use store::{Committed, KeyValue, LeaseId, Listing, Range, Revision, StoreError, Transaction};
 
 use super::faults::Fault;
+use super::files::{BackupPart, parts_of};
 use super::process::{RECORDED, SimulatedBroker};
 use super::{BrokerGroup, SECOND};
 use crate::model::clock::Millis;
@@ -29,6 +30,10 @@ impl MemoryStore {
     pub(super) fn recorded_backups(&self) -> impl Iterator<Item = &str> {
         self.range(&Range::prefix(RECORDED))
             .map(|entry| &entry.key[RECORDED.len()..])
+    }
+
+    pub(super) fn recorded_parts(&self) -> BTreeSet<BackupPart> {
+        self.recorded_backups().flat_map(parts_of).collect()
     }
 
     pub(super) fn has_lease(&self, lease: LeaseId) -> bool {

@@ -37,6 +37,12 @@ pub(super) enum Fault {
     LateCommit,
     /// The followers' clocks run fast, so that their periodic passes coincide with other faults.
     FrequentPasses,
+    /// A recorded file is truncated, changed or missing.
+    DamagedFile,
+    /// A cluster's whole directory is missing, and sometimes its manifest too.
+    LostDirectory,
+    /// A broker's disk is full for a while.
+    FullDisk,
 }
 
 impl BrokerGroup {
@@ -81,6 +87,15 @@ impl BrokerGroup {
         victims.retain(|process| process.paused_until.get() <= now);
         let process = self.world().pick(victims)?;
         let duration = self.below(2 * LEASE_TTL);
+        if self.suffers(Fault::DamagedFile, 3)
+            && let Some(event) = self.damage_disk(&process)
+        {
+            self.report(&process.member.id, event);
+        }
+        if self.suffers(Fault::FullDisk, 10) {
+            process.full_until.set(now + 2 * duration);
+            self.report(&process.member.id, "full disk");
+        }
         let event = if self.suffers(Fault::EarlyExpiry, 3) {
             self.store
                 .borrow_mut()
@@ -125,6 +140,12 @@ impl BrokerGroup {
         Some(())
     }
 
+    /// Restarts the broker of 0.3.0 with this version, unless a fault has done so.
+    pub(super) fn upgrade(self: &Rc<Self>) -> Option<usize> {
+        let mut processes = self.processes().into_iter();
+        self.restart(&processes.find(|it| !it.member.has_manifests)?, SECOND)
+    }
+
     /// Promotes a broker only in the case that the manual names: the disks of all brokers that were in sync are lost.
     pub(super) fn promote_if_copies_are_lost(self: &Rc<Self>) {
         let store = self.store.borrow();
@@ -165,6 +186,10 @@ impl BrokerGroup {
             .borrow()
             .iter()
             .position(|host| host.id == process.member.id)?;
+        if !process.member.has_manifests {
+            self.has_old_broker.set(false);
+            self.report(&process.member.id, "upgrade");
+        }
         process.is_dead.set(true);
         self.scheduler.kill(process);
         self.hosts.borrow_mut()[host].process = None;

@@ -1,24 +1,29 @@
 //! The simulated connections between brokers.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
-use store::Range;
+use serde_json::value::{RawValue, to_raw_value};
+use store::LeaseId;
 
 use super::faults::Fault;
-use super::process::{RECORDED, SimulatedBroker, write_file};
+use super::files::write_file;
+use super::process::{RECORDED, SimulatedBroker};
 use crate::model::clock::after;
 use crate::replication::connection::{Call, IDLE_TIMEOUT};
 use crate::replication::environment::{Environment, PeerConnection};
 use crate::replication::roster::Member;
-use crate::replication::server::{self, Reply};
-use crate::storage::mirror::{Version, existing};
+use crate::replication::server;
+use crate::storage::database::keys;
+use crate::storage::disk::BackupDisk;
+use crate::storage::manifest::RecordedBackups;
+use crate::storage::mirror::{self, Version, existing};
+use crate::storage::replicas::ReplicaLocks;
 use crate::storage::view::View;
 
 pub(super) struct SimulatedConnection {
@@ -42,11 +47,56 @@ impl Environment for SimulatedBroker {
         &self.process.directory
     }
 
-    async fn recorded_backups(&self, cluster: &str) -> Result<BTreeSet<PathBuf>> {
+    fn disk(&self) -> BackupDisk {
+        let is_writable = self.process.full_until.get() <= self.group.time();
+        BackupDisk {
+            free_bytes: u64::from(is_writable) << 40,
+            total_bytes: 1 << 41,
+            is_writable,
+        }
+    }
+
+    fn replicas(&self) -> &ReplicaLocks {
+        &self.process.replicas
+    }
+
+    fn handovers(&self) -> &Mutex<Vec<Instant>> {
+        &self.process.handovers
+    }
+
+    async fn recorded_backups(&self, cluster: &str) -> Result<Option<RecordedBackups>> {
         let prefix = format!("{RECORDED}{cluster}/");
-        let entries = self.transaction().read(Range::prefix(&prefix)).await?;
-        let files = entries.iter().map(|entry| &entry.key[prefix.len()..]);
-        Ok(files.map(PathBuf::from).collect())
+        let read = || {
+            let store = self.group.store.borrow();
+            let record = store.entries.get(&keys::cluster(cluster));
+            let files = store.entries.keys().filter_map(|key| {
+                let bytes = (key.len() - RECORDED.len().min(key.len())) as u64;
+                Some((key.strip_prefix(&prefix)?.into(), bytes))
+            });
+            // A purge gives the record a value.
+            Ok(record
+                .filter(|it| it.value.is_empty())
+                .map(|_| files.collect()))
+        };
+        Ok(self.call_store(read).await?)
+    }
+
+    fn can_decrypt(&self, backup: &Path) -> bool {
+        fs::read_to_string(backup)
+            .is_ok_and(|content| !content.is_empty() && backup.ends_with(content))
+    }
+
+    async fn is_repository_config(&self, cluster: &str, _: &Path, file: &Path) -> bool {
+        fs::read_to_string(file).is_ok_and(|content| content == cluster)
+    }
+
+    async fn end_lease(&self, lease: LeaseId) -> Result<()> {
+        let group = &self.group;
+        self.call_store(|| group.store.borrow_mut().set_expiry(lease, group.time()))
+            .await?;
+        group.expire_leases();
+        group.report(&self.process.member.id, "handover");
+        Ok(())
     }
 
     fn now(&self) -> Instant {
@@ -99,7 +149,7 @@ impl PeerConnection for SimulatedConnection {
             }
         };
         self.transmit().await?;
-        Ok(serde_json::from_value(response?)?)
+        Ok(serde_json::from_str(response?.get())?)
     }
 
     async fn download(&mut self, cluster: &str, path: &Path, to: &Path) -> io::Result<()> {
@@ -108,6 +158,9 @@ impl PeerConnection for SimulatedConnection {
         else {
             return Ok(());
         };
+        if !self.client.disk().is_writable {
+            return Err(ErrorKind::StorageFull.into());
+        }
         // An interrupted download leaves a part of the file behind.
         fs::write(to, &content[..content.len() / 2])?;
         self.transmit().await?;
@@ -142,7 +195,7 @@ impl Drop for SimulatedConnection {
     }
 }
 
-async fn respond(broker: &SimulatedBroker, call: Call) -> io::Result<Value> {
+async fn respond(broker: &SimulatedBroker, call: Call) -> io::Result<Box<RawValue>> {
     let process = &broker.process;
     if process.view.is_leader() && process.view.lease() != broker.group.store.borrow().roster.term()
     {
@@ -151,20 +204,24 @@ async fn respond(broker: &SimulatedBroker, call: Call) -> io::Result<Value> {
             "reply of a former leader",
         );
     }
-    Ok(match server::dispatch(broker, call)? {
-        Reply::AfterCopy { cluster, waits } => {
-            process
-                .follower
-                .follow(broker, &cluster, waits)
-                .await
-                .map_err(io::Error::other)?;
-            Value::Null
+    if !process.member.has_manifests {
+        match &call {
+            Call::List(cluster) if process.view.is_leader() => {
+                return Ok(to_raw_value(&mirror::list(
+                    &process.directory.join(cluster),
+                )?)?);
+            }
+            Call::Clusters | Call::Read(..) if process.view.is_leader() => {}
+            _ => return Err(ErrorKind::ConnectionReset.into()),
         }
-        Reply::Clusters(names) => json!(names),
-        Reply::Listing(listing) => json!(listing),
-        Reply::File(path) => match existing(fs::metadata(&path))? {
-            Some(metadata) => json!((Version::of(&metadata)?, fs::read_to_string(&path)?)),
-            None => Value::Null,
-        },
-    })
+    }
+    let Some(file) = server::requested_file(broker, &call) else {
+        let response = server::dispatch(broker, &process.follower, call).await;
+        return response.map_err(io::Error::other);
+    };
+    let content = match existing(fs::metadata(&file))? {
+        Some(metadata) => Some((Version::of(&metadata)?, fs::read_to_string(&file)?)),
+        None => None,
+    };
+    Ok(to_raw_value(&content)?)
 }

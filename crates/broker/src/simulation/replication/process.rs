@@ -1,37 +1,42 @@
 //! A simulated broker process and its threads.
 
-use std::cell::Cell;
-use std::fs::File;
-use std::io::{self, Write as _};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Mutex;
+use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use config::broker::Replication;
+use deletion::{Asset, Deletion, Expiry, Reason};
 use serde_json::json;
 use store::{LeaseId, Listing, Range, Revision, StoreError};
 use tokio::sync::oneshot;
 
 use super::etcd::LEASE_TTL;
 use super::faults::Fault;
+use super::files::{REPOSITORY, parts_of, write_file};
 use super::{BrokerGroup, CLUSTERS, DISK_WORKS, SECOND};
 use crate::model::clock::Millis;
 use crate::replication::environment::Environment as _;
 use crate::replication::follower::Follower;
 use crate::replication::roster::Member;
-use crate::replication::{election, leader};
+use crate::replication::{election, handover, leader, repair, scrub};
 use crate::simulation::world::{MINUTE, START, policy};
 use crate::state::replica;
 use crate::storage::backups;
 use crate::storage::database::{Transaction, keys};
+use crate::storage::manifest::Depth;
+use crate::storage::replicas::{self, ReplicaLocks};
 use crate::storage::view::View;
 
 /// The prefix of the keys that stand for recorded backups. The rest of such a key is the file's path, and also its content.
 pub(super) const RECORDED: &str = "recorded/";
 /// How many backups of a cluster are kept.
 const KEEP: usize = 2;
+const EXPIRED: Reason = Reason::Expired(Expiry::Unreferenced);
 
 /// The memory of a broker process, and the faults that affect it.
 pub(super) struct Process {
@@ -40,6 +45,11 @@ pub(super) struct Process {
     /// It is given no cluster records, as if it lagged behind the store without limit.
     pub(super) view: View,
     pub(super) follower: Follower,
+    pub(super) replicas: ReplicaLocks,
+    pub(super) handovers: Mutex<Vec<Instant>>,
+    /// The clusters with a prune that their manifests may lack.
+    pub(super) pruned: RefCell<BTreeSet<String>>,
+    pub(super) full_until: Cell<Millis>,
     /// How many times more often than usual its follower compares all directories.
     pub(super) pass_speedup: u64,
     pub(super) is_dead: Cell<bool>,
@@ -109,6 +119,7 @@ impl BrokerGroup {
             address: (Ipv4Addr::LOCALHOST, 0).into(),
             ca: String::new(),
             token: self.unique_number().to_string(),
+            has_manifests: index != 0 || !self.has_old_broker.get(),
         };
         let mut config = (*self.world().policy.config).clone();
         config.replication = Some(Replication {
@@ -125,6 +136,10 @@ impl BrokerGroup {
             directory: host.directory.clone(),
             view,
             follower: Follower::new(host.id.clone()),
+            replicas: ReplicaLocks::default(),
+            handovers: Mutex::default(),
+            pruned: RefCell::default(),
+            full_until: Cell::default(),
             pass_speedup: if self.suffers(Fault::FrequentPasses, 1) {
                 200
             } else {
@@ -173,14 +188,42 @@ impl SimulatedBroker {
             }
             result
         });
-        self.repeat(8 * SECOND, async |broker| {
-            broker.process.follower.step(broker).await
-        });
         for cluster in 0..CLUSTERS {
             self.repeat(10 * SECOND, async move |broker| {
                 broker.run_task(cluster).await
             });
         }
+        if !self.process.member.has_manifests {
+            return;
+        }
+        self.repeat(8 * SECOND, async |broker| {
+            broker.process.follower.step(broker).await
+        });
+        self.repeat(10 * SECOND, async |broker| {
+            handover::step(broker, 0).await.map(drop)
+        });
+        self.repeat(2 * MINUTE, async |broker| {
+            for cluster in replicas::clusters(broker.directory())? {
+                scrub::scrub(broker, &broker.process.follower, &cluster).await?;
+            }
+            Ok(())
+        });
+    }
+
+    /// Runs a task's access to a cluster's directory, as `replication::with_directory` does.
+    async fn with_directory<T>(
+        &self,
+        cluster: &str,
+        depth: Depth,
+        access: impl Future<Output = T>,
+    ) -> T {
+        if !self.process.member.has_manifests {
+            return access.await;
+        }
+        let task = repair::start_task(self, cluster, depth).await;
+        let result = access.await;
+        repair::finish_task(self, cluster, task).await;
+        result
     }
 
     /// Starts a thread that repeats a step after random intervals. They are longer than a real broker's, above all once the faults
@@ -253,15 +296,26 @@ impl SimulatedBroker {
         if group.below(15) == 0 {
             group.clusters.borrow_mut()[index] = group.order_cluster();
             self.expire_backups(&cluster, lease, 0).await?;
-            backups::remove_directory(&self.directory().join(&cluster)).expect(DISK_WORKS);
+            let mut transaction = self.claim(&cluster, lease).await?;
+            transaction.put(keys::cluster(&cluster), &"purging", None);
+            transaction
+                .commit()
+                .await?
+                .context("the claim has changed")?;
+            let lock = self.replicas().lock(self.directory(), &cluster).await;
+            lock.purge(EXPIRED).expect(DISK_WORKS);
             let mut transaction = self.claim(&cluster, lease).await?;
             transaction.delete(keys::cluster(&cluster));
             transaction.commit().await?;
             group.report(&cluster, "purge");
             return Ok(());
         }
-        group.sleep(group.below(4 * SECOND)).await;
-        let key = self.write_backup(&cluster);
+        let write = async {
+            group.sleep(group.below(4 * SECOND)).await;
+            self.disk().is_writable.then(|| self.write_backup(&cluster))
+        };
+        let key = self.with_directory(&cluster, Depth::Metadata, write).await;
+        let key = key.context("the disk is full")?;
         leader::share(self, &cluster).await?;
         let mut transaction = self.claim(&cluster, lease).await?;
         transaction.put(key, &(), None);
@@ -273,15 +327,23 @@ impl SimulatedBroker {
         self.expire_backups(&cluster, lease, KEEP).await
     }
 
-    /// Writes a new backup file, and returns the key that would record it.
+    /// Writes a new backup, replaces a record, and returns the key that would record the backup.
     fn write_backup(&self, cluster: &str) -> String {
         let file = format!("{:04}.backup", self.group.unique_number());
         let path = format!("{cluster}/{file}");
-        let modified = UNIX_EPOCH + Duration::from_millis(self.group.time());
-        let added = backups::add(&self.directory().join(cluster), &file, |partial| {
+        let (directory, modified) = (self.directory(), self.group.file_time());
+        let added = backups::add(&directory.join(cluster), &file, |partial| {
             write_file(partial, &path, modified)
         });
         added.expect(DISK_WORKS).expect(DISK_WORKS);
+        for part in parts_of(&path) {
+            let file = directory.join(&part.path);
+            if !file.exists() {
+                write_file(&file, &part.content, modified).expect(DISK_WORKS);
+            }
+        }
+        let condition = directory.join(cluster).join("restic.condition");
+        write_file(&condition, &format!("{file:?}"), modified).expect(DISK_WORKS);
         format!("{RECORDED}{path}")
     }
 
@@ -299,9 +361,29 @@ impl SimulatedBroker {
             .commit()
             .await?
             .context("the claim has changed")?;
-        for entry in &expired {
-            backups::remove_file(&self.directory().join(&entry.key[RECORDED.len()..]))
-                .expect(DISK_WORKS);
+        if expired.is_empty() {
+            return Ok(());
+        }
+        let delete = async {
+            self.process.pruned.borrow_mut().insert(cluster.to_owned());
+            for entry in &expired {
+                let [backup, record, pack, _] = parts_of(&entry.key[RECORDED.len()..])
+                    .map(|part| self.directory().join(part.path));
+                for file in [backup, record] {
+                    Deletion::decide(Asset::BackupFile, file, EXPIRED)?.remove_file()?;
+                }
+                let prune = Deletion::decide(Asset::RepositorySnapshots, &pack, EXPIRED)?;
+                prune
+                    .within(self.directory().join(cluster).join(REPOSITORY))
+                    .consume(&pack)?;
+                backups::remove_file(&pack).expect(DISK_WORKS);
+            }
+            anyhow::Ok(())
+        };
+        self.with_directory(cluster, Depth::None, delete).await?;
+        let lock = self.replicas().lock(self.directory(), cluster).await;
+        if lock.unsealed_tasks().is_none() {
+            self.process.pruned.borrow_mut().remove(cluster);
         }
         Ok(())
     }
@@ -313,10 +395,4 @@ impl SimulatedBroker {
         transaction.put(keys::claim(cluster), &(), Some(lease));
         Ok(transaction)
     }
-}
-
-pub(super) fn write_file(path: &Path, content: &str, modified: SystemTime) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    file.write_all(content.as_bytes())?;
-    file.set_modified(modified)
 }

@@ -1,15 +1,18 @@
 //! The rules that the brokers must keep: (1) at most one acts as the leader, (2) the leader is in sync and has every recorded
-//! backup, (3) so has every broker that could be elected, (4) only a necessary promotion gives up a backup, and (5) no broker
-//! deletes the directory of a cluster that has not been purged.
+//! backup, (3) so has every broker that could be elected, (4) only a necessary promotion gives up a backup, (5) no broker
+//! deletes the directory of a cluster that has not been purged, and (6) no broker deletes or changes an intact file of a recorded
+//! backup. Rules 2 and 3 do not hold for a cluster whose files a disk has damaged, and rule 6 always does.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::etcd::MemoryStore;
+use super::files::parts_of;
 use super::process::{RECORDED, SimulatedBroker};
 use super::{BrokerGroup, BrokerHost, DISK_WORKS};
 use crate::storage::database::keys;
-use crate::storage::{backups, mirror};
+use crate::storage::{backups, manifest, replicas};
 
 impl BrokerGroup {
     pub(super) fn check_rules(&self) {
@@ -18,11 +21,32 @@ impl BrokerGroup {
             .hosts
             .borrow()
             .iter()
-            .find_map(|host| violation_by(host, &store))
+            .find_map(|host| violation_by(host, &store, &self.damaged_clusters.borrow()))
         {
             self.world().violate(&violation);
         }
         self.check_directories();
+        self.check_intact_copies();
+    }
+
+    fn check_intact_copies(&self) {
+        let parts = self.store.borrow().recorded_parts();
+        let mut known = self.intact_copies.borrow_mut();
+        known.retain(|(_, part)| parts.contains(part));
+        for host in self.hosts.borrow().iter() {
+            for part in &parts {
+                let copy = (host.id.clone(), part.clone());
+                if part.is_intact_in(&host.directory) {
+                    known.insert(copy);
+                } else if known.contains(&copy) {
+                    let path = part.path.display();
+                    self.world().violate(&format!(
+                        "rule 6: {} has given up the intact {path}",
+                        host.id
+                    ));
+                }
+            }
+        }
     }
 
     fn check_directories(&self) {
@@ -50,25 +74,31 @@ impl BrokerGroup {
             return Some("no broker leads".to_owned());
         };
         let clusters = |host: &BrokerHost| backups::clusters(&host.directory).expect(DISK_WORKS);
-        let expected = clusters(leader);
+        let expected = replicas::clusters(&leader.directory).expect(DISK_WORKS);
         for host in hosts.iter() {
-            if !store.is_marked_in_sync(&host.id) {
-                return Some(format!("{} is not in sync", host.id));
+            if !store.is_marked_in_sync(&host.id) || !store.roster.members.contains_key(&host.id) {
+                return Some(format!("{} is not registered, or not in sync", host.id));
             }
             let is_purged =
                 |cluster: &&String| !store.entries.contains_key(&keys::cluster(cluster));
             if let Some(purged) = clusters(host).difference(&expected).find(is_purged) {
                 return Some(format!("{} still has a directory for {purged}", host.id));
             }
-            for cluster in &expected {
-                let files = |host: &BrokerHost| {
-                    mirror::list(&host.directory.join(cluster)).expect(DISK_WORKS)
-                };
-                // A follower deliberately keeps its files if the leader's directory is empty.
-                let original = files(leader);
-                if !original.is_empty() && files(host) != original {
+            for part in store.recorded_parts() {
+                let is_intact = |host: &BrokerHost| part.is_intact_in(&host.directory);
+                if !is_intact(host) && hosts.iter().any(is_intact) {
                     return Some(format!(
-                        "the backups of {cluster} on {} differ from the leader's",
+                        "{} has not repaired {}",
+                        host.id,
+                        part.path.display()
+                    ));
+                }
+            }
+            for cluster in self.clusters.borrow().iter() {
+                let (own, original) = (contents(host, cluster), contents(leader, cluster));
+                if own != original {
+                    return Some(format!(
+                        "the backups of {cluster} on {} are {own:?}, and the leader's are {original:?}",
                         host.id
                     ));
                 }
@@ -108,7 +138,11 @@ impl MemoryStore {
     }
 }
 
-fn violation_by(host: &BrokerHost, store: &MemoryStore) -> Option<String> {
+fn violation_by(
+    host: &BrokerHost,
+    store: &MemoryStore,
+    damaged: &BTreeSet<String>,
+) -> Option<String> {
     let id = &host.id;
     let is_elected = store
         .roster
@@ -125,6 +159,7 @@ fn violation_by(host: &BrokerHost, store: &MemoryStore) -> Option<String> {
     }
     let missing = store
         .recorded_backups()
+        .filter(|backup| !damaged.iter().any(|cluster| backup.starts_with(cluster)))
         .find(|backup| !has_backup(&host.directory, backup))?;
     Some(if is_elected {
         format!("rule 2: {id} leads, but lacks {missing}")
@@ -145,7 +180,21 @@ fn can_record(host: &BrokerHost, store: &MemoryStore) -> bool {
     })
 }
 
-/// A complete backup file contains its own path.
 fn has_backup(directory: &Path, backup: &str) -> bool {
-    fs::metadata(directory.join(backup)).is_ok_and(|file| file.len() == backup.len() as u64)
+    parts_of(backup)
+        .iter()
+        .all(|part| part.is_intact_in(directory))
+}
+
+/// The files of a cluster that no disk has damaged. A file that is lost on all hosts stays on each as it is.
+fn contents(host: &BrokerHost, cluster: &str) -> Vec<(PathBuf, String)> {
+    let root = host.directory.join(cluster);
+    let paths = manifest::list(&root).expect(DISK_WORKS).into_keys();
+    let files = paths.map(|path| {
+        let content = fs::read_to_string(root.join(&path)).expect(DISK_WORKS);
+        (path, content)
+    });
+    files
+        .filter(|(_, content)| !content.is_empty() && !content.contains('x'))
+        .collect()
 }

@@ -1,18 +1,23 @@
-//! Adoption with a real store and a real pool.
+//! Adoption with a real store, and a real pool or a script as the provider.
 
 use age::secrecy::ExposeSecret as _;
 use config::pool::PoolFile;
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::*;
 use crate::fixtures;
+use crate::storage::key::RETIRED;
 use crate::storage::key::tests::load;
 
 /// A broker's files, and a cluster whose hosts are in its pool.
 struct Installation {
     config: BrokerConfig,
     key: Key,
-    pool: Pool,
+    identity: String,
+    pool: Option<Pool>,
+    /// The cluster's order.
+    sealed: String,
     cluster: Cluster,
     _directory: TempDir,
 }
@@ -35,25 +40,50 @@ impl Installation {
         let text = format!("{{state: pool, hosts: [{}]}}", hosts.join(", "));
         let pool_file = PoolFile::parse(&text, &directory.path().join("pool.yaml")).unwrap();
         let identity = age::pq::Identity::generate().to_string();
+        let key = load(&[identity.expose_secret()]).unwrap();
+        config.backups.directory = directory.path().join("backups");
         Self {
             config,
-            key: load(&[identity.expose_secret()]).unwrap(),
-            pool: Pool(pool_file),
+            sealed: sealed_order::seal(&key, &cluster, 0, 1000),
+            key,
+            identity: identity.expose_secret().to_owned(),
+            pool: Some(Pool(pool_file)),
             cluster,
             _directory: directory,
         }
     }
 
+    /// Replaces the pool with a provider that lists these nodes and IDs, and gives a new host for any key.
+    fn use_provider(&mut self, nodes: &[(&str, &str)]) {
+        let listed = nodes
+            .iter()
+            .map(|(node, id)| json!({"key": self.cluster.key_of(node), "id": id}));
+        let listing = json!({"hosts": Vec::from_iter(listed)}).to_string();
+        let script = r#"case $1 in list) echo "$0" ;; acquire) echo '{"id": "new", "address": "10.0.0.99"}' ;; *) exit 2 ;; esac"#;
+        self.config.provider.command = ["sh", "-c", script, &listing].map(str::to_owned).into();
+        self.config.provider.directory = ".".into();
+        self.pool = None;
+    }
+
     /// Presents the cluster's order to a store that is current.
     async fn adopt(&self, recovery: &Recovery<'_>) -> AdoptionReport {
+        self.adopt_trusting(recovery, &[]).await
+    }
+
+    async fn adopt_trusting(&self, recovery: &Recovery<'_>, trusted: &[String]) -> AdoptionReport {
         let master = self.cluster.slots[0].host.as_ref().unwrap();
-        let presented = [PresentedOrder {
-            address: master.address,
-            sealed: sealed_order::seal(&self.key, &self.cluster, 1000),
-        }];
-        let plans = fixtures::plans();
-        let report = recovery.adopt(&presented, None, &self.key, &plans, &self.pool);
-        report.await.unwrap()
+        let request = AdoptionRequest {
+            presented: &[PresentedOrder {
+                address: master.address,
+                sealed: self.sealed.clone(),
+            }],
+            backup_time: None,
+            trusted,
+            key: &self.key,
+            plans: &fixtures::plans(),
+            pool: self.pool.as_ref(),
+        };
+        recovery.adopt(&request).await.unwrap()
     }
 
     /// Records another cluster of the same account.
@@ -79,7 +109,13 @@ impl Installation {
         let request = crate::hosts::provider::List {
             cluster: self.cluster.name.clone(),
         };
-        self.pool.list(&request).unwrap().hosts.len()
+        self.pool
+            .as_ref()
+            .unwrap()
+            .list(&request)
+            .unwrap()
+            .hosts
+            .len()
     }
 }
 
@@ -123,5 +159,43 @@ async fn an_adoption_takes_no_id_from_a_running_cluster() {
                 *name
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn an_order_of_a_retired_key_is_adopted_only_under_its_id() {
+    let mut installation = Installation::new();
+    let newest = age::pq::Identity::generate().to_string();
+    installation.key = load(&[newest.expose_secret(), RETIRED, &installation.identity]).unwrap();
+    let recovery = Recovery::open(&installation.config).await.unwrap();
+    let report = installation
+        .adopt_trusting(&recovery, &["k1".to_owned()])
+        .await;
+    assert_eq!(installation.name_of(&recovery, "1").await, None);
+    assert_eq!(installation.leased_hosts(), 0);
+    let ids = Vec::from_iter(report.unproven.into_iter().map(|order| order.id));
+    installation.adopt_trusting(&recovery, &ids).await;
+    assert_eq!(installation.name_of(&recovery, "1").await.unwrap(), "k1");
+}
+
+#[tokio::test]
+async fn a_cluster_of_a_provider_gets_the_hosts_that_exist_if_its_master_is_one() {
+    for (master, expected) in [("h1", &["master-1", "worker-9"][..]), ("another", &[])] {
+        let mut installation = Installation::new();
+        installation.use_provider(&[("master-1", master), ("worker-9", "new")]);
+        let recovery = Recovery::open(&installation.config).await.unwrap();
+        let report = installation.adopt(&recovery).await;
+        let slots = recovery
+            .clusters()
+            .await
+            .unwrap()
+            .into_iter()
+            .flat_map(|it| it.slots);
+        assert_eq!(
+            Vec::from_iter(slots.map(|slot| slot.name)),
+            expected,
+            "{report:?}"
+        );
+        assert_eq!(report.refused.is_empty(), !expected.is_empty());
     }
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use store::LeaseId;
 
-use crate::decisions::schedule::{Lane, Task};
+use crate::decisions::schedule::{self, Lane, Task};
 use crate::model::record::{Chore, Cluster, OperationKind};
 use crate::model::situation::Situation;
 use crate::storage::database::keys;
@@ -37,6 +37,15 @@ impl Job {
         }
     }
 
+    /// The cluster's subject that it does not claim. A binding has only one.
+    pub(crate) fn other_subject(&self) -> Option<String> {
+        match self.task.lane() {
+            Lane::Bindings => None,
+            Lane::Backups => Some(self.key.clone()),
+            _ => Some(format!("{}{}", keys::BACKUPS, self.key)),
+        }
+    }
+
     pub(crate) fn cancel(&self) {
         self.cancelled.store(true, Ordering::Relaxed);
     }
@@ -56,6 +65,7 @@ impl Job {
         let has_left = |node: &String| cluster.working_nodes().all(|it| it.name != *node);
         (yields && cluster.operation.id != self.operation)
             || (self.task == Task::Order && cluster.operation.cancelled_by.is_some())
+            || schedule::is_interrupted(self.task, cluster)
             || self.nodes.iter().any(has_left)
             || matches!(self.task, Task::Chore(chore) if at.holds(chore, cluster))
     }

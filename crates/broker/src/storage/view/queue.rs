@@ -1,11 +1,20 @@
-//! A lane's tasks in the order of their times.
+//! The lanes' tasks in the order of their times.
 
 use std::collections::{BTreeSet, HashMap};
 
+use crate::decisions::schedule::{Lane, Origin, Task};
 use crate::model::clock::Millis;
 
 /// A task's time and its record's key.
 pub(super) type Entry = (Millis, String);
+
+/// A queue for each lane and origin. A subject has at most one task in them.
+#[derive(Default)]
+pub(super) struct Queues {
+    queues: [[Queue; 2]; Lane::ALL.len()],
+    /// The time, task and group of each queued subject.
+    queued: HashMap<String, (Millis, Task, String)>,
+}
 
 /// The tasks of a group, such as a tenant, start in order. Passing over a group costs one step, however many tasks it has.
 #[derive(Default)]
@@ -15,12 +24,37 @@ pub(super) struct Queue {
     heads: BTreeSet<(Entry, String)>,
 }
 
+impl Queues {
+    /// Replaces a subject's task, which comes with its time and its group.
+    pub(super) fn set(&mut self, subject: &str, next: Option<(Millis, Task, String)>) {
+        if let Some((at, task, group)) = self.queued.remove(subject) {
+            self.of_task(task).remove(&group, &(at, subject.to_owned()));
+        }
+        if let Some((at, task, group)) = next {
+            self.of_task(task).insert(&group, (at, subject.to_owned()));
+            self.queued.insert(subject.to_owned(), (at, task, group));
+        }
+    }
+
+    pub(super) fn task_of(&self, subject: &str) -> Option<Task> {
+        self.queued.get(subject).map(|it| it.1)
+    }
+
+    pub(super) fn of(&self, lane: Lane, origin: Origin) -> &Queue {
+        &self.queues[lane as usize][origin as usize]
+    }
+
+    fn of_task(&mut self, task: Task) -> &mut Queue {
+        &mut self.queues[task.lane() as usize][task.origin() as usize]
+    }
+}
+
 impl Queue {
-    pub(super) fn insert(&mut self, group: &str, entry: Entry) {
+    fn insert(&mut self, group: &str, entry: Entry) {
         self.change(group, |entries| entries.insert(entry));
     }
 
-    pub(super) fn remove(&mut self, group: &str, entry: &Entry) {
+    fn remove(&mut self, group: &str, entry: &Entry) {
         self.change(group, |entries| entries.remove(entry));
     }
 

@@ -161,7 +161,7 @@ impl SnapshotStore for MemoryStore {
         consume(&mut &data.with_context(|| format!("cannot read {snapshot}"))?[..])
     }
 
-    fn prune(&self, obsolete: &BTreeSet<String>, remaining: usize, _: &Deletion) -> Result<()> {
+    fn prune(&self, obsolete: &BTreeSet<String>, remaining: usize, _: Deletion) -> Result<()> {
         let is_listed = |id: &str| {
             self.is_listed(id) && self.fault.get() != Some(StoreFault::ShortListingWhileLocked)
         };
@@ -178,7 +178,8 @@ impl SnapshotStore for MemoryStore {
         self.save(all)
     }
 
-    fn destroy(&self, _: &Deletion) -> Result<()> {
+    fn destroy(&self, deletion: Deletion) -> Result<()> {
+        deletion.consume(self.location())?;
         self.try_open()?
             .map_or(Ok(()), |_| self.save(Snapshots::new()))
     }

@@ -9,6 +9,7 @@ use fastrand::Rng;
 use tempfile::TempDir;
 use tenant_api::PointSelector;
 
+use super::masters::ModelMasters;
 use super::rules::{Promise, PromiseKind};
 use super::steps::{Mishap, SteppedStore, Steps};
 use super::workers::{Blocks, ModelWorkers, PODS};
@@ -16,14 +17,14 @@ use super::{EventCounts, FaultInjector, StoreFault};
 use crate::backup::store::SnapshotStore;
 use crate::backup::volumes::capture::Reader;
 use crate::backup::volumes::index::Index;
-use crate::backup::volumes::pass::Pass;
+use crate::backup::volumes::pass::{Pass, PassResult};
 use crate::backup::volumes::quota::Limit;
 use crate::backup::volumes::repository::{Check, Repository};
 use crate::backup::volumes::retention::{DAY_SECONDS, MinimumCounts, Retention, WEEK_SECONDS};
 use crate::backup::volumes::undo::{self, Replacement, UndoFailure, UndoWriter};
 use crate::backup::volumes::workers::Workers as _;
-use crate::backup::volumes::{names, points};
-use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
+use crate::backup::volumes::{cluster_points, final_point, names, points, restores};
+use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup, parse_time};
 
 pub(super) const AMPLE_QUOTA: u64 = 1 << 40;
 /// With the real counts, nothing would expire within a run.
@@ -39,6 +40,10 @@ pub(super) enum Operation {
     /// A restore point after a check of all data.
     CheckedPoint,
     NamedPoint,
+    /// The last point of a cluster, while this worker does not respond. The cluster is then undeleted.
+    FinalPoint(Option<&'static str>),
+    ChangeObjects,
+    SetMastersLost(bool),
     DeleteName,
     Restore,
     Move,
@@ -53,6 +58,11 @@ pub(super) enum Operation {
 pub(super) struct Simulation {
     pub store: SteppedStore,
     pub workers: ModelWorkers,
+    pub masters: ModelMasters,
+    /// What the cluster's objects were from each time on.
+    pub object_history: BTreeMap<u64, String>,
+    /// The time of the newest objects that a restore point has saved.
+    pub newest_objects: Option<String>,
     pub backup: VolumeBackup,
     pub quota: u64,
     pub promises: Vec<Promise>,
@@ -61,6 +71,8 @@ pub(super) struct Simulation {
     pub history: Vec<String>,
     pub counts: EventCounts,
     random: Rng,
+    /// Chooses what happens to the whole cluster.
+    cluster_random: Rng,
     _directory: TempDir,
 }
 
@@ -69,7 +81,7 @@ struct ModelRestore<'a> {
     simulation: &'a Simulation,
     claims: &'a [&'a str],
     selector: PointSelector,
-    staged: BTreeMap<String, Blocks>,
+    staged: BTreeMap<String, (Entry, Blocks)>,
     promises: &'a mut Vec<Promise>,
 }
 
@@ -85,6 +97,9 @@ impl Simulation {
         Ok(Self {
             store: SteppedStore(store, Rc::clone(&steps)),
             workers: ModelWorkers::new(steps),
+            masters: ModelMasters::default(),
+            object_history: [(0, ModelMasters::default().objects())].into(),
+            newest_objects: None,
             backup: VolumeBackup {
                 catalog: Catalog {
                     repository: "model".to_owned(),
@@ -99,6 +114,7 @@ impl Simulation {
             history: Vec::new(),
             counts: EventCounts::new(),
             random: Rng::with_seed(seed),
+            cluster_random: Rng::with_seed(!seed),
             _directory: directory,
         })
     }
@@ -125,6 +141,15 @@ impl Simulation {
             fault: random.bool().then_some((fault, steps)),
             kill_at: (random.u8(..4) == 0).then(|| random.usize(..70)),
         };
+        self.perform(operation, mishap.clone())?;
+        let random = &mut self.cluster_random;
+        let operation = match random.u8(..100) {
+            _ if !self.counts.contains_key("backup") => return Ok(()),
+            ..25 => Operation::ChangeObjects,
+            25..35 => Operation::SetMastersLost(random.bool()),
+            35..42 => Operation::FinalPoint([None, Some("w1"), Some("w2")][random.usize(..3)]),
+            _ => return Ok(()),
+        };
         self.perform(operation, mishap)
     }
 
@@ -136,6 +161,12 @@ impl Simulation {
             Operation::Wait(seconds) => self.wait(seconds),
             Operation::SetQuota(bytes) => self.quota = bytes,
             Operation::SetCrowded(is_crowded) => self.workers.is_crowded.set(is_crowded),
+            Operation::ChangeObjects => {
+                self.masters.revision.update(|revision| revision + 1);
+                self.object_history
+                    .insert(self.workers.now(), self.masters.objects());
+            }
+            Operation::SetMastersLost(are_lost) => self.masters.are_lost.set(are_lost),
             Operation::Damage => {
                 self.check_data()?;
                 self.workers.steps.injector.damage(self.random.u64(..));
@@ -155,9 +186,11 @@ impl Simulation {
             Operation::Point
             | Operation::CheckedPoint
             | Operation::NamedPoint
+            | Operation::FinalPoint(_)
             | Operation::Restore => self.attempt(operation, mishap)?,
         }
-        self.check_promises()
+        self.check_promises()?;
+        self.check_newest_objects()
     }
 
     fn attempt(&mut self, operation: Operation, mishap: Mishap) -> Result<()> {
@@ -167,6 +200,7 @@ impl Simulation {
         let result = Rc::clone(&self.workers.steps).during(mishap, || match operation {
             Operation::Restore => self.restore(&mut promises),
             Operation::CheckedPoint => self.back_up(Check::AllData, None),
+            Operation::FinalPoint(unreachable) => self.take_final_point(unreachable),
             Operation::NamedPoint => {
                 self.back_up(Check::None, Some(format!("name-{}", self.history.len())))
             }
@@ -186,6 +220,7 @@ impl Simulation {
             }
             Some(Err(error)) => return Err(error.context("it failed although the store works")),
         }
+        self.workers.unreachable.set(None);
         // After a kill, a repair does this.
         self.workers
             .change(&PODS.concat(), |volume| volume.is_stopped = false);
@@ -211,13 +246,48 @@ impl Simulation {
             expires,
             self.workers.now(),
         )?;
-        let pass = Pass {
-            reader: Reader::new(&self.workers, self.quota, None),
-            limit: Limit::new(self.quota, None, repository.stored, None),
-            is_only_snapshots: false,
-            verifies_chains: false,
-        };
-        Ok((pass, repository))
+        Ok((self.new_pass(&repository), repository))
+    }
+
+    fn new_pass(&self, repository: &Repository) -> Pass<'_> {
+        Pass::new(
+            Reader::new(&self.workers, self.quota, None),
+            Limit::new(self.quota, None, repository.stored, None),
+        )
+    }
+
+    /// Rule 6. A broken rule panics, because errors are expected during faults.
+    fn take_final_point(&mut self, unreachable: Option<&'static str>) -> Result<()> {
+        self.workers.unreachable.set(unreachable);
+        let (_, mut repository) = self.open(Check::AllData, true)?;
+        let sources = self.workers.sources(&PODS.concat());
+        let new_pass = |repository: &Repository| Ok(self.new_pass(repository));
+        let result = final_point::take(&sources, &self.masters, &mut repository, new_pass)?;
+        repository.report_damage();
+        repository.close()?;
+        // Pods that still run write once more.
+        self.workers.step();
+        for (source, outcome) in sources.iter().zip(&result.outcomes) {
+            let volumes = self.workers.volumes.borrow();
+            let (volume, captures) = (&volumes[&*source.claim], self.workers.captures.borrow());
+            let is_saved = matches!(outcome.result, Some(Ok(())));
+            let entry = result.catalog.entry(source);
+            let has_last_write = entry.is_some_and(|it| captures[&it.digest].1 == volume.blocks);
+            assert!(
+                match is_saved {
+                    true => has_last_write,
+                    false => outcome.failure().is_some() && !volume.is_stopped,
+                },
+                "rule 6: {outcome:?}\n{}",
+                self.history.join("\n")
+            );
+            let event = match is_saved {
+                true => "finally saved volume",
+                false => "finally failed volume",
+            };
+            *self.counts.entry(event).or_default() += 1;
+        }
+        Ok(())
     }
 
     pub(super) fn back_up(&mut self, check: Check, name: Option<String>) -> Result<()> {
@@ -229,7 +299,12 @@ impl Simulation {
         } else {
             DAY_SECONDS
         };
-        let (catalog, outcomes) = pass.run(
+        pass.objects = Some(&self.masters);
+        let PassResult {
+            catalog,
+            outcomes,
+            objects_failure,
+        } = pass.run(
             &self.workers.sources(&PODS.concat()),
             retention,
             &mut repository,
@@ -240,6 +315,19 @@ impl Simulation {
         }
         repository.close()?;
         drop(repository);
+        if objects_failure.is_none() {
+            let newest = cluster_points::list(&self.backup.directory)?.pop();
+            let taken = newest.map(|point| point.objects.taken);
+            assert!(
+                taken.as_deref().and_then(parse_time) > Some(start),
+                "rule 4: the restore point has no objects"
+            );
+            self.newest_objects = taken;
+        }
+        let objects_failure = objects_failure.filter(|_| !self.masters.are_lost.get());
+        if self.masters.are_lost.get() {
+            self.count("point without a master");
+        }
         let new = || {
             catalog
                 .volumes
@@ -256,6 +344,7 @@ impl Simulation {
         outcomes
             .iter()
             .find_map(|it| it.failure())
+            .or(objects_failure.as_ref())
             .map_or(Ok(()), |failure| Err(failure.clone().into()))
     }
 
@@ -298,6 +387,7 @@ impl Simulation {
         let Some(point) = self.random.choice(listed) else {
             return Ok(());
         };
+        let time = point.details.time.clone();
         let mut restore = ModelRestore {
             simulation: self,
             claims,
@@ -311,6 +401,7 @@ impl Simulation {
         };
         undo::replace(&mut restore, Some(open))?;
         self.count("restore");
+        self.check_repeated_restore(claims[0], &time);
         Ok(())
     }
 
@@ -342,8 +433,8 @@ impl Simulation {
 impl Replacement for ModelRestore<'_> {
     fn stage(&mut self) -> Result<()> {
         for point in points::select(&self.simulation.backup, self.claims, &self.selector, None)? {
-            self.staged
-                .insert(point.claim, self.simulation.read(&point.entry)?);
+            let blocks = self.simulation.read(&point.entry)?;
+            self.staged.insert(point.claim, (point.entry, blocks));
         }
         Ok(())
     }
@@ -362,8 +453,12 @@ impl Replacement for ModelRestore<'_> {
 
     fn commit(&mut self, _: Option<Reason>) -> Result<()> {
         let workers = &self.simulation.workers;
+        // The undo point is read back first.
+        self.simulation.wait(5);
         for claim in self.claims {
             workers.step();
+            let (entry, blocks) = &self.staged[*claim];
+            let replaced = workers.sources(&[claim]).remove(0).location;
             workers.change(&[claim], |volume| {
                 self.promises.push(Promise {
                     claim: claim.to_string(),
@@ -372,8 +467,10 @@ impl Replacement for ModelRestore<'_> {
                     kind: PromiseKind::Undo,
                     avoids: self.simulation.destroyed.clone(),
                 });
-                volume.replace(self.staged[*claim].clone());
+                volume.replace(blocks.clone());
             });
+            let directory = &self.simulation.backup.directory;
+            restores::add(directory, claim, &replaced, entry, workers.now())?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Checks the simulation's rules against what the model's volumes really held.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tenant_api::PointSelector;
@@ -8,10 +8,13 @@ use tenant_api::PointSelector;
 use super::operations::{AMPLE_QUOTA, Simulation};
 use super::workers::{Blocks, PODS};
 use crate::backup::store::SnapshotStore;
+use crate::backup::volumes::cluster_points;
 use crate::backup::volumes::points::{self, ListedPoint};
+use crate::backup::volumes::record::{self, Record};
 use crate::backup::volumes::repository::Check;
 use crate::backup::volumes::retention::DAY_SECONDS;
 use crate::backup::volumes::workers::Workers as _;
+use crate::model::catalog::parse_time;
 
 /// Data that a listed restore point must have.
 #[derive(Debug)]
@@ -33,9 +36,91 @@ pub(super) enum PromiseKind {
 }
 
 impl Simulation {
+    /// Every restore point that the list shows, with its entry.
+    fn listed(&self) -> Result<Vec<ListedPoint>> {
+        let mut recorded = BTreeMap::new();
+        for record in record::all(&self.backup.directory)? {
+            let record: Record = record?;
+            for entry in record.volumes {
+                let key = (entry.source.claim.clone(), entry.taken.clone());
+                recorded.entry(key).or_insert(entry);
+            }
+        }
+        let with_entry = |point: points::PointSummary| ListedPoint {
+            entry: recorded[&(point.claim.clone(), point.details.time.clone())].clone(),
+            claim: point.claim,
+            details: point.details,
+            repository: self.backup.catalog.clone(),
+        };
+        let listed = points::list(&self.backup.directory)?;
+        Ok(listed.into_iter().map(with_entry).collect())
+    }
+
+    /// The second half of rule 4.
+    pub(super) fn check_newest_objects(&self) -> Result<()> {
+        let points = cluster_points::of(&self.backup)?;
+        let newest = points.into_iter().map(|point| point.objects.taken).max();
+        ensure!(
+            newest >= self.newest_objects,
+            "rule 4: the objects of {:?} are lost",
+            self.newest_objects
+        );
+        Ok(())
+    }
+
+    /// The first half of rule 4.
+    fn check_objects(&mut self) -> Result<()> {
+        for point in cluster_points::of(&self.backup)? {
+            let objects = &point.objects;
+            if self.destroyed.contains(&objects.snapshot) {
+                continue;
+            }
+            let mut stored = String::new();
+            points::read(
+                &self.store,
+                &self.backup,
+                objects,
+                &objects.snapshot,
+                |input| Ok(input.read_to_string(&mut stored).map(drop)?),
+            )
+            .with_context(|| format!("rule 1: the objects as of {}", objects.taken))?;
+            let moment = match objects.is_inherited {
+                true => &objects.taken,
+                false => &point.details.time,
+            };
+            let moment = parse_time(moment).unwrap_or_default();
+            let actual = self.object_history.range(..moment).next_back();
+            ensure!(
+                actual.map(|it| it.1) == Some(&stored),
+                "rule 4: {point:?} has {stored}"
+            );
+            self.count("verified objects");
+        }
+        Ok(())
+    }
+
+    /// Rule 5, after a restore to this time. A broken rule panics, because errors are expected during faults.
+    pub(super) fn check_repeated_restore(&mut self, claim: &str, time: &str) {
+        let chosen = points::select(&self.backup, &[claim], &PointSelector::Newest, None);
+        let rescued = points::newest_of_current(self.backup.clone()).expect("the records are read");
+        let chosen = chosen.into_iter().flatten().map(|point| point.entry);
+        for entry in chosen.chain(rescued.catalog.volumes) {
+            assert!(
+                entry.source.claim != claim || *entry.taken <= *time,
+                "rule 5: after a restore to {time}, the default is {}\n{}",
+                entry.taken,
+                self.history.join("\n")
+            );
+        }
+        let listed = self.listed().expect("the records are read");
+        if listed.iter().any(|it| it.details.superseded.is_some()) {
+            self.count("superseded point");
+        }
+    }
+
     /// Rules 2 and 3.
     pub(super) fn check_promises(&mut self) -> Result<()> {
-        let listed = points::list(&self.backup.directory)?;
+        let listed = self.listed()?;
         for promise in std::mem::take(&mut self.promises) {
             let own = || listed.iter().filter(|point| point.claim == promise.claim);
             let keeps = |point: &ListedPoint| {
@@ -65,7 +150,7 @@ impl Simulation {
 
     /// Rule 1.
     pub(super) fn check_data(&mut self) -> Result<()> {
-        for point in points::list(&self.backup.directory)? {
+        for point in self.listed()? {
             if self.is_destroyed(&point) {
                 continue;
             }
@@ -81,18 +166,28 @@ impl Simulation {
             );
             self.count("verified point");
         }
-        Ok(())
+        self.check_objects()
     }
 
     /// Notes what real damage has just destroyed.
     pub(super) fn find_destroyed(&mut self) -> Result<()> {
         let store: &dyn SnapshotStore = &self.store;
         let mut seen = BTreeSet::new();
-        for ListedPoint { entry, .. } in &points::list(&self.backup.directory)? {
+        for ListedPoint { entry, .. } in &self.listed()? {
             let failing = entry.parts().into_iter().filter(|part| {
                 seen.insert(part.0.to_owned()) && store.verify_part(entry, *part).is_err()
             });
             self.destroyed.extend(failing.map(|part| part.0.to_owned()));
+        }
+        for point in cluster_points::of(&self.backup)? {
+            let objects = point.objects;
+            if seen.insert(objects.snapshot.clone())
+                && store
+                    .verify_part(&objects, (&objects.snapshot, &objects.digest))
+                    .is_err()
+            {
+                self.destroyed.insert(objects.snapshot);
+            }
         }
         Ok(())
     }
@@ -116,7 +211,7 @@ impl Simulation {
             self.read(&point.entry)
                 .context("the newest restore point is unreadable")?;
         }
-        let listed = points::list(&self.backup.directory)?;
+        let listed = self.listed()?;
         for point in listed.iter().filter(|point| point.details.unreadable) {
             let mut same_instant = listed
                 .iter()

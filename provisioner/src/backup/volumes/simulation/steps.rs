@@ -147,13 +147,13 @@ impl SnapshotStore for SteppedStore {
         &self,
         obsolete: &BTreeSet<String>,
         remaining: usize,
-        deletion: &Deletion,
+        deletion: Deletion,
     ) -> Result<()> {
         self.1
             .around_write(|| self.0.prune(obsolete, remaining, deletion))
     }
 
-    fn destroy(&self, deletion: &Deletion) -> Result<()> {
+    fn destroy(&self, deletion: Deletion) -> Result<()> {
         self.1.around_write(|| self.0.destroy(deletion))
     }
 }

@@ -29,6 +29,8 @@ pub(super) struct ModelWorkers {
     pub captures: RefCell<BTreeMap<String, (u64, Blocks)>>,
     /// Whether the disks have no room for snapshots.
     pub is_crowded: Cell<bool>,
+    /// The worker that does not respond.
+    pub unreachable: Cell<Option<&'static str>>,
     writes: Cell<u64>,
 }
 
@@ -74,6 +76,7 @@ impl ModelWorkers {
             ),
             captures: RefCell::default(),
             is_crowded: Cell::default(),
+            unreachable: Cell::default(),
             writes: Cell::default(),
         }
     }
@@ -91,6 +94,25 @@ impl ModelWorkers {
             .iter_mut()
             .filter(|(name, _)| claims.contains(name))
             .for_each(|(_, volume)| change(volume));
+    }
+
+    fn reach(&self, worker: &str) -> Result<()> {
+        ensure!(
+            self.unreachable.get() != Some(worker),
+            "{worker} is unreachable"
+        );
+        Ok(())
+    }
+
+    fn set_stopped(&self, worker: &str, is_stopped: bool) -> Result<()> {
+        self.step();
+        self.reach(worker)?;
+        self.change(&PODS.concat(), |volume| {
+            if volume.source.node == worker {
+                volume.is_stopped = is_stopped;
+            }
+        });
+        Ok(())
     }
 
     /// Every running pod writes to each of its volumes.
@@ -113,6 +135,7 @@ impl ModelWorkers {
 impl Workers for ModelWorkers {
     fn inventory(&self, worker: &str) -> Result<Inventory> {
         self.step();
+        self.reach(worker)?;
         let volumes = self.volumes.borrow();
         let here = volumes
             .values()
@@ -134,7 +157,13 @@ impl Workers for ModelWorkers {
     }
 
     /// A stream is the snapshot's name and the blocks that differ from its parent's, in JSON.
-    fn capture(&self, _: &str, capture: Capture, consume: &mut CaptureConsumer<'_>) -> Result<()> {
+    fn capture(
+        &self,
+        worker: &str,
+        capture: Capture,
+        consume: &mut CaptureConsumer<'_>,
+    ) -> Result<()> {
+        self.reach(worker)?;
         ensure!(
             capture.owner.is_none() || !self.is_crowded.get(),
             "there is no room for a snapshot"
@@ -180,6 +209,14 @@ impl Workers for ModelWorkers {
         }
         self.step();
         consume(described, &mut &output[..])
+    }
+
+    fn stop_pods(&self, worker: &str) -> Result<()> {
+        self.set_stopped(worker, true)
+    }
+
+    fn start_pods(&self, worker: &str) -> Result<()> {
+        self.set_stopped(worker, false)
     }
 
     fn progress<'a>(

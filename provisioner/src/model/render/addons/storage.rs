@@ -1,6 +1,7 @@
 //! The storage classes, and the rights of the workers' storage controllers.
 
-use agent::storage::volume::{NODE, PROVISIONER, data_path};
+pub(crate) use agent::storage::volume::CLASS;
+use agent::storage::volume::{CLASS_WITHOUT_BACKUP, NODE, PROVISIONER, data_path};
 use serde_json::{Value, json};
 
 use super::admission::WITH_POLICIES;
@@ -8,10 +9,6 @@ use super::{Addon, Enabled, Input};
 use crate::model::render::manifest::{Manifest, cluster_rights, object, rule};
 use crate::model::render::storage::GROUP;
 
-/// The class of volumes with backups.
-pub(crate) const CLASS: &str = "gatehouse";
-/// The class for applications that replicate their data themselves.
-const CLASS_WITHOUT_BACKUP: &str = "gatehouse-no-backup";
 /// The first minor release with a stable CSIStorageCapacity.
 const WITH_CAPACITY: u16 = 24;
 

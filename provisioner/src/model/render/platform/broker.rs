@@ -212,6 +212,7 @@ fn config(platform: &Platform, host: &Host) -> Value {
     let former = former.map(|name| Account {
         name: name.clone(),
         tenant: None,
+        marketplace: None,
         locked: true,
         admins: Vec::new(),
         viewers: Vec::new(),
@@ -221,6 +222,9 @@ fn config(platform: &Platform, host: &Host) -> Value {
         let mut account = json!({"name": it.name, "password_file": format!("{PASSWORDS}/{file}")});
         if let Some(tenant) = &it.tenant {
             account["tenant"] = json!(tenant);
+        }
+        if let Some(marketplace) = it.marketplace {
+            account["marketplace"] = json!(marketplace);
         }
         for (field, groups) in [("admins", &it.admins), ("viewers", &it.viewers)] {
             if !groups.is_empty() {

@@ -146,12 +146,16 @@ fn served_zone(platform: &Platform, dns: &PlatformDns, host: &Host) -> Value {
                 "enabled": platform.is_present(&host.name) && platform.is_open_to_clients(host),
             })
         });
-    json!({
+    let mut zone = json!({
         "zone": spec.edge.dns.zone.as_str(),
         "addresses": Vec::from_iter(own.into_iter().map(|address| at(address, ports::DNS))),
         "routers": Vec::from_iter(routers),
         "ttl": format!("{}s", dns.ttl.as_secs()),
-    })
+    });
+    if !dns.records.is_empty() {
+        zone["records"] = json!(dns.records);
+    }
+    zone
 }
 
 fn store(platform: &Platform) -> Value {

@@ -102,6 +102,11 @@ fn masters_without_a_record_keep_what_the_workers_announce() {
         Router::TooOld,
     ];
     assert_eq!(decide(&spec, None, false, &routers).now.stage, Announced);
+    // An earlier stage would restart the ingress pods twice, and open their old port meanwhile.
+    assert_eq!(
+        decide(&spec, None, false, &routers[..1]).now.stage,
+        Enforced
+    );
 }
 
 #[test]

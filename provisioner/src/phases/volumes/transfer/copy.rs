@@ -140,7 +140,6 @@ fn stage<'a>(
         wants_snapshots: volume.is_backed_up(),
     };
     let (copy, capacity) = match (from, replica) {
-        (Origin::Present(image), _) => (image.copy, image.bytes),
         (Origin::Backup(backup, entry), _) if entry.links.is_empty() => {
             let (job, part) = (
                 import(&entry.source, entry.bytes),
@@ -377,7 +376,7 @@ impl<'a> Restore<'a> {
                     let copy = |input: &mut dyn Read| {
                         stream::copy(input, &mut *output, &mut progress).map(drop)
                     };
-                    points::read(&self.restic, self.backup, entry, snapshot, copy).inspect_err(
+                    points::read(&self.restic, self.backup, *entry, snapshot, copy).inspect_err(
                         |error| cause = error.downcast_ref().map(UnreadableBackup::to_string),
                     )
                 })

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::copy::{Staged, import_directory, location, stage_all};
 use super::pods::{Stop, TIMEOUT, delete_pods, patch, resume, stop_pods, users};
-use super::{announce, commit, restored};
+use super::{announce, commit, restored, supersede};
 use crate::backup::volumes::undo::{self, Replacement, UndoFailure};
 use crate::backup::volumes::{Retention, Run, SharedQuota, VolumeFailure, VolumeOptions};
 use crate::host::site::Site;
@@ -81,6 +81,7 @@ pub(crate) fn restore_directory(
         undo = saved.map_err(|failure| refusal(site, volume, &failure))?;
     }
     import_directory(site, &volume.node, &volume.location, backup, entry)?;
+    supersede(site, volume, backup, entry);
     delete_pods(site, volume)?;
     let terminating = || {
         Ok(users(site, volume)?

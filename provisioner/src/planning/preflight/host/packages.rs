@@ -13,7 +13,7 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
         && host.has("storage")
         && host.view.stack.supports_volume_snapshots
     {
-        let what = "its kernel lacks Btrfs, so its volumes get no restore points and each backup pauses their writes: install the kernel's module btrfs";
+        let what = "its kernel lacks Btrfs, so it takes no new volumes with backups: install the kernel's module btrfs";
         wrong(false, what.to_owned());
     }
     let is_planned = host

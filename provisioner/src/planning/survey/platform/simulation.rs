@@ -188,6 +188,26 @@ fn a_restore_from_before_a_rotation_is_finished_and_no_earlier_secret_works() {
 }
 
 #[test]
+fn a_restore_with_a_provider_finishes_its_rotation() {
+    let with_provider = |host: u8| {
+        let mut file = source(&[host]).spec.document.clone();
+        file.as_object_mut().unwrap().remove("pool");
+        file["provider"] = serde_json::json!({"command": ["/usr/bin/provider"]});
+        source_of(&file.to_string())
+    };
+    let mut lost = World::new(with_provider(1));
+    lost.run(&Command::default(), &mut |_| {});
+    let command = Command {
+        backup: Some(Box::new(lost.clone())),
+        ..rotating(rotation::all_secrets(&with_provider(1)))
+    };
+    let mut world = lost.after_loss_of_all_hosts(with_provider(2));
+    world.run(&command, &mut |_| {});
+    let record = world.hosts["e2"].record().unwrap();
+    assert!(!record.is_restoring && record.rotation.ca_stages.is_empty());
+}
+
+#[test]
 fn etcd_is_rebuilt_from_the_survivor_with_the_newest_data() {
     for (revisions, newest) in [([9, 7], "e1"), ([7, 9], "e2")] {
         let mut world = installed(&[1, 2, 3, 4]);

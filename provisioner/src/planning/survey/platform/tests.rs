@@ -64,6 +64,7 @@ pub(crate) fn source_of(text: &str) -> Arc<Source> {
         has_unbind: true,
         has_replication: true,
         has_secrets_serial: true,
+        has_provider_adoption: true,
     })
 }
 

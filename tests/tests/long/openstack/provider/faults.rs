@@ -244,6 +244,12 @@ pub(super) fn stopped_servers_are_started_and_none_is_created(cloud: &OpenStack)
     });
     assert_eq!(stopped(), json!([keys[1]]));
     assert_eq!(counts(cloud, "off-worker-3"), (0, 0));
+    let lost = || provider.succeed("list", &request(keys[0], &[])).unwrap()["lost"].take();
+    assert_eq!(lost(), json!([]));
+    act(cloud, &hosts[1], json!({"forceDelete": null}));
+    until("the deleted server to be lost", || {
+        lost() == json!([keys[1]])
+    });
     keys.iter().for_each(|key| release(cloud, key));
 }
 

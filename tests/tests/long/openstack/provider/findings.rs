@@ -82,8 +82,23 @@ pub(super) fn wrong_credentials_are_found(cloud: &OpenStack) {
         assert_finds(&provider, &["Keystone rejects the login"], &[]);
         provider.clouds = correct.replace("\"one\"", "\"two\"");
         assert_finds(&provider, &["no Glance", "no Nova", "no Neutron"], &[]);
-        provider.clouds = format!("password: '{PASSWORD}");
-        assert_finds(&provider, &["is not a valid clouds.yaml"], &[]);
+        provider.clouds = format!("clouds:\n\tpassword: {PASSWORD}");
+        assert_finds(&provider, &["is not a valid clouds.yaml in line 2"], &[]);
+        provider.clouds = format!("export OS_PASSWORD={PASSWORD}");
+        assert_finds(&provider, &["is an openrc script"], &[]);
+        provider.clouds = application.to_string();
+        assert_finds(&provider, &["has no entry under `clouds:`"], &[]);
+        provider.clouds = correct.replace("\"password\"", "\"description\"");
+        assert_finds(&provider, &["has no `auth.password`"], &[]);
+        provider.clouds = with("regions", json!(["one", "two"]));
+        assert_finds(
+            &provider,
+            &["but also for two: set `openstack.region`"],
+            &[],
+        );
+        provider.settings["region"] = json!("one");
+        assert_finds(&provider, &[], &[]);
+        provider.settings["region"] = Value::Null;
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn concurrent_first_orders_are_listed_across_pages(cloud: &OpenStack)
     let listing = provider.succeed("list", &request("many", &[])).unwrap();
     assert_eq!(
         listing,
-        json!({"hosts": expected, "zones": ["a", "b", "c"], "stopped": []})
+        json!({"hosts": expected, "zones": ["a", "b", "c"], "stopped": [], "lost": []})
     );
 
     for key in &keys {

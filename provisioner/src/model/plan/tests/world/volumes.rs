@@ -198,7 +198,6 @@ impl World {
                     is_destroyed,
                     &format!("{name} loses its changes since the backup"),
                 )?,
-                Origin::Present(_) => unreachable!("only a restore plans this"),
             }
             let takes_pods = self.nodes.get(to).is_some_and(|node| !node.vacated);
             ensure(

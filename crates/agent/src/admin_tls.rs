@@ -1,0 +1,77 @@
+//! Mutual TLS between a cluster's hosts, for servers that only the cluster's administrator may use.
+
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use certificates::pem;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{ClientConnection, ServerConfig, ServerConnection, StreamOwned};
+
+use crate::component::{Authority, Shared};
+use crate::host::get::Trust;
+use crate::layout;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const DATA_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// Completes the handshake with an administrator. `identity` is the stem of the server's certificate.
+pub(crate) fn accept(
+    mut socket: TcpStream,
+    identity: &str,
+) -> Result<StreamOwned<ServerConnection, TcpStream>> {
+    set_timeout(&socket, HANDSHAKE_TIMEOUT)?;
+    let roots = pem::authorities(&fs::read(ca())?)?.roots().clone();
+    let config = ServerConfig::builder()
+        .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::new(roots)).build()?)
+        .with_single_cert(
+            pem::parse_chain(&fs::read(format!("{identity}.crt"))?)?,
+            pem::parse_key(&fs::read(format!("{identity}.key"))?)?,
+        )?;
+    let mut connection = ServerConnection::new(Arc::new(config))?;
+    while connection.is_handshaking() {
+        connection.complete_io(&mut socket)?;
+    }
+    let client = connection
+        .peer_certificates()
+        .and_then(<[_]>::first)
+        .context("the client has no certificate")?;
+    let (_, client) = x509_parser::parse_x509_certificate(client)?;
+    let is_admin = client
+        .subject()
+        .iter_organization()
+        .any(|it| it.as_str() == Ok("system:masters"));
+    ensure!(is_admin, "the client is not a cluster administrator");
+    set_timeout(&socket, DATA_TIMEOUT)?;
+    Ok(StreamOwned::new(connection, socket))
+}
+
+/// Connects to such a server. `identity` is the stem of an administrator's certificate.
+///
+/// # Errors
+/// If the certificate cannot be read, or the server does not accept the connection.
+pub fn connect(
+    server: SocketAddr,
+    identity: &str,
+) -> Result<StreamOwned<ClientConnection, TcpStream>> {
+    let trust = Trust::read(Path::new(ca()), Some(Path::new(identity)))?;
+    let socket = TcpStream::connect_timeout(&server, HANDSHAKE_TIMEOUT)
+        .with_context(|| format!("cannot connect to {server}"))?;
+    set_timeout(&socket, DATA_TIMEOUT)?;
+    Ok(StreamOwned::new(
+        ClientConnection::new(trust.0, server.ip().into())?,
+        socket,
+    ))
+}
+
+fn set_timeout(socket: &TcpStream, timeout: Duration) -> Result<()> {
+    socket.set_read_timeout(Some(timeout))?;
+    Ok(socket.set_write_timeout(Some(timeout))?)
+}
+
+fn ca() -> &'static str {
+    layout::shared(Shared::AuthorityCertificate(Authority::Cluster))
+}

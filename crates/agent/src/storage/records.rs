@@ -1,0 +1,35 @@
+//! The files in which a worker remembers the claim of each image.
+
+use std::fs;
+use std::io::Write as _;
+
+use anyhow::Result;
+
+use super::system;
+use super::volume::{ClaimRecord, Image, ROOT};
+
+/// `None` if the record is missing or damaged. The controller then writes it again.
+pub(super) fn read(image: &Image) -> Option<Box<ClaimRecord>> {
+    serde_json::from_slice(&fs::read(path(image)).ok()?).ok()
+}
+
+pub(super) fn write(image: &Image, claim: &ClaimRecord) -> Result<()> {
+    system::create_directory(&directory())?;
+    let mut file = tempfile::NamedTempFile::new_in(directory())?;
+    file.write_all(&serde_json::to_vec(claim)?)?;
+    file.as_file().sync_all()?;
+    file.persist(path(image))?;
+    Ok(fs::File::open(directory())?.sync_all()?)
+}
+
+pub(super) fn remove(image: &Image) -> Result<()> {
+    system::unless_missing(fs::remove_file(path(image)))
+}
+
+fn directory() -> String {
+    format!("{ROOT}/claims")
+}
+
+fn path(image: &Image) -> String {
+    format!("{}/{}", directory(), image.stem())
+}

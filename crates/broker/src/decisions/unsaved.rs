@@ -1,0 +1,142 @@
+//! Tracks the writes that only one host's disk has, and that no volume in service has. Pure.
+//!
+//! Such writes arise when a restore takes the place of a worker that is away, and when the operator deletes a cluster whose volumes
+//! cannot all be backed up. The slot or the kept host names their claims until a restore point has them, and the gate goes by that.
+
+use std::collections::BTreeSet;
+
+use config::roles::Role;
+
+use crate::driver::{BackupReport, Report};
+use crate::model::bounds::bounded;
+use crate::model::record::{Cluster, Slot, SlotState, Stage, SupersededData};
+
+/// Older restore points of superseded data are only in the list of restore points.
+const MAX_ANNOUNCED: usize = 5;
+
+/// The hosts that may have superseded data to back up, as workers of the cluster, each with whether it has left.
+pub(crate) fn candidates(cluster: &Cluster) -> Vec<(Slot, bool)> {
+    let members = cluster.slots.iter().filter(|it| {
+        it.is_member() && !it.rolled_back.is_empty() && !cluster.is_unreachable(&it.name)
+    });
+    let kept = cluster
+        .kept_hosts
+        .iter()
+        .filter(|it| !it.is_given_up && !it.is_backed_up);
+    let kept = kept.map(|it| Slot {
+        host: Some(it.host.clone()),
+        stage: Stage::Joined,
+        ..Slot::new(it.node.clone(), Role::Worker, cluster.shape.size)
+    });
+    let members = members.map(|it| (it.clone(), false));
+    members.chain(kept.map(|it| (it, true))).collect()
+}
+
+/// Records the backup of a host's superseded data. Without claims, the host had none.
+pub(crate) fn record_backup(cluster: &mut Cluster, data: &SupersededData) {
+    if let Some(kept) = cluster
+        .kept_hosts
+        .iter_mut()
+        .find(|it| it.node == data.node)
+    {
+        // A volume that is no image, such as a host path, is never backed up.
+        if kept.awaits_consent {
+            kept.claims.retain(|it| !data.claims.contains(it));
+        }
+        kept.is_backed_up = true;
+    } else {
+        // Only a check clears a member's claims, because a restore in its place may be under way.
+        cluster.check_at = 0;
+    }
+    if !data.claims.is_empty() {
+        let announced = &mut cluster.volumes.superseded;
+        announced.retain(|it| it.point != data.point);
+        announced.insert(
+            0,
+            SupersededData {
+                claims: bounded(&data.claims),
+                ..data.clone()
+            },
+        );
+        announced.truncate(MAX_ANNOUNCED);
+    }
+}
+
+/// Marks the hosts that a delete must keep, because they may have writes that its final restore point lacks.
+///
+/// `point` is `None` if it failed. `check` was made after it, and is recorded.
+pub(crate) fn spare_hosts(cluster: &mut Cluster, point: Option<&BackupReport>, check: &Report) {
+    let results = point.iter().flat_map(|it| &it.volumes);
+    let saved = results.filter(|it| it.failure.is_none() && !it.is_skipped);
+    let saved = BTreeSet::from_iter(saved.map(|it| &it.claim));
+    for index in 0..cluster.slots.len() {
+        let slot = &cluster.slots[index];
+        let has_disk = slot.stage != Stage::Unused && slot.state != SlotState::Releasing;
+        if !slot.role.is_worker() || !has_disk || slot.disk_loss.is_some() {
+            continue;
+        }
+        let failed = point.and_then(|it| it.unsaved.get(&slot.name));
+        let is_read = point.is_some() && failed.is_none() && slot.state != SlotState::Dead;
+        let listed = check.claims_on(&slot.name);
+        // Only the API knows of a claim on a host path, which may be newer than the last check.
+        let is_unknown = listed.is_none();
+        let claims = listed.unwrap_or_else(|| match is_read {
+            true => cluster.claims_at_risk(&slot.name).to_vec(),
+            false => cluster.claims_on(&slot.name).to_vec(),
+        });
+        let mut unsaved = BTreeSet::from_iter(claims.iter().filter(|it| !saved.contains(it)));
+        unsaved.extend(failed.into_iter().flatten().chain(&slot.rolled_back));
+        let unsaved = bounded(&Vec::from_iter(unsaved.into_iter().cloned()));
+        let slot = &mut cluster.slots[index];
+        slot.awaits_consent = is_unknown || !unsaved.is_empty();
+        slot.is_backed_up = is_read && unsaved.is_empty();
+        slot.rolled_back = unsaved;
+    }
+    for kept in &mut cluster.kept_hosts {
+        kept.awaits_consent |= kept.is_needed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::VolumeResult;
+    use crate::fixtures;
+
+    fn spared(point: Option<&BackupReport>, check: &Report) -> Vec<String> {
+        let mut cluster = fixtures::running();
+        spare_hosts(&mut cluster, point, check);
+        let spared = cluster.slots.iter().filter(|it| it.awaits_consent);
+        Vec::from_iter(spared.map(|it| format!("{} {}", it.name, it.rolled_back.join(","))))
+    }
+
+    #[test]
+    fn a_delete_keeps_the_workers_that_its_final_point_has_not_read_in_full() {
+        let claims = [("worker-4", "shop/db"), ("worker-5", "shop/cache")];
+        let with_api = Report {
+            claims: Some(
+                claims
+                    .map(|it| (it.0.to_owned(), vec![it.1.to_owned()]))
+                    .into(),
+            ),
+            ..Report::default()
+        };
+        let point = BackupReport {
+            volumes: vec![VolumeResult {
+                claim: "shop/db".to_owned(),
+                ..VolumeResult::default()
+            }],
+            ..BackupReport::default()
+        };
+        assert_eq!(spared(Some(&point), &with_api), ["worker-5 shop/cache"]);
+        assert_eq!(
+            spared(None, &with_api),
+            ["worker-4 shop/db", "worker-5 shop/cache"]
+        );
+
+        let without_api = Report::default();
+        for point in [Some(&point), None] {
+            assert_eq!(spared(point, &without_api), ["worker-4 ", "worker-5 "]);
+        }
+    }
+}
