@@ -10,7 +10,7 @@ from email.utils import parsedate_to_datetime
 from typing import Any, Mapping
 from urllib.parse import parse_qs, urlsplit
 
-from credentials import listed_regions, load_region
+from credentials import load_region
 from failures import Failure, Rejected, Undecided
 from settings import Settings
 
@@ -50,7 +50,7 @@ class Cloud:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._region = load_region(settings)
+        self._region, self._listed_regions = load_region(settings)
         self._session = self._region.get_session()
         self._session.timeout = REQUEST_TIMEOUT_SECONDS
         self._clock_offset_seconds = 0.0
@@ -76,7 +76,7 @@ class Cloud:
         """The regions that it could as well have taken, because no setting chooses one."""
         if self._settings.region:
             return []
-        regions = listed_regions(self._settings)
+        regions = self._listed_regions
         own = self._region.get_region_name(NOVA.catalog_type)
         if not own:
             own, catalog = self._nova_region(), self._session.auth.get_access(self._session).service_catalog

@@ -7,8 +7,8 @@ from failures import Failure
 from settings import Settings
 
 
-def load_region(settings: Settings) -> Any:
-    """Returns the SDK's `CloudRegion`, which has not contacted the cloud yet."""
+def load_region(settings: Settings) -> tuple[Any, list[str]]:
+    """Returns the SDK's `CloudRegion`, which has not contacted the cloud yet, and the entry's `regions`."""
     try:
         from openstack.config.loader import OpenStackConfig
     except ImportError:
@@ -16,13 +16,15 @@ def load_region(settings: Settings) -> Any:
     # Its warnings would repeat our errors.
     logging.disable(logging.WARNING)
     path = settings.clouds
-    name = choose_cloud(settings, sorted(read_clouds(path)))
-    config = OpenStackConfig(config_files=[path], secure_files=[], vendor_files=[], load_envvars=False)
+    clouds = read_clouds(path)
+    name = choose_cloud(settings, sorted(clouds))
     overrides = {key: value for key, value in {"cacert": settings.ca, "region_name": settings.region}.items() if value}
-    regions = listed_regions(settings)
+    # A dashboard writes all regions, whichever its user has selected.
+    regions = [str(it.get("name") if isinstance(it, dict) else it) for it in clouds[name].get("regions") or []]
     if settings.region and regions and settings.region not in regions:
         raise Failure(f"the cloud {name} in {path} has no region {settings.region}: set `openstack.region` to one of {', '.join(regions)}")
     try:
+        config = OpenStackConfig(config_files=[path], secure_files=[], vendor_files=[], load_envvars=False)
         region = config.get_one(name, **overrides)
     except Exception as error:
         # Only this message is known to hold nothing but the names of fields.
@@ -31,14 +33,7 @@ def load_region(settings: Settings) -> Any:
         raise Failure(f"the cloud {name} in {path} is unusable ({reason}): {advice}") from None
     if region.config["auth_type"].endswith("password") and not region.config["auth"].get("password"):
         raise Failure(f"the cloud {name} in {path} has no `auth.password`, and secure.yaml is not read: add it, or use an application credential")
-    return region
-
-
-def listed_regions(settings: Settings) -> list[str]:
-    """The entry's `regions`. A dashboard writes all of them, whichever its user has selected."""
-    clouds = read_clouds(settings.clouds)
-    regions = clouds[choose_cloud(settings, sorted(clouds))].get("regions") or []
-    return [str(it.get("name") if isinstance(it, dict) else it) for it in regions]
+    return region, regions
 
 
 def read_clouds(path: str) -> dict[str, Any]:

@@ -73,7 +73,6 @@ pub(crate) fn program<T>(
     Ok(taken)
 }
 
-/// Names tell their age. The new one stays also where a wrong clock has dated others later.
 /// The cluster's backups in a directory that [`folder`] has written, oldest first.
 pub(crate) fn list(directory: &Path, cluster: &str) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
@@ -88,6 +87,7 @@ pub(crate) fn list(directory: &Path, cluster: &str) -> io::Result<Vec<PathBuf>> 
     Ok(files)
 }
 
+/// Names tell their age. The new one stays also where a wrong clock has dated others later.
 fn forget_old(folder: &Path, cluster: &str, new: &Path) -> io::Result<()> {
     let mut others = list(folder, cluster)?;
     others.retain(|it| it != new);

@@ -12,9 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use config::broker::Account;
 use zeroize::Zeroizing;
 
-/// Long enough that guessing is futile without a rate limit.
 use crate::storage::view::Records;
 
+/// Long enough that guessing is futile without a rate limit.
 const MIN_PASSWORD_CHARS: usize = 16;
 const MAX_PASSWORD_FILE: u64 = 4096;
 

@@ -320,8 +320,9 @@ impl Chore {
 impl Cluster {
     /// Whether a certificate expires so soon that its renewal waits for no rollout and no pause.
     pub(crate) fn has_expiring_certificate(&self) -> bool {
+        const URGENT_DAYS: i64 = 21;
         let days = self.health.as_ref().and_then(|it| it.certificate_days);
-        days.is_some_and(|it| it <= 21)
+        days.is_some_and(|it| it <= URGENT_DAYS)
     }
 
     /// Whether the tenant, the plan or the shared settings restrict its pods.
