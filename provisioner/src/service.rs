@@ -249,6 +249,7 @@ impl Driver for Provisioner {
                     applications: master.and_then(|it| applications::read(site, it).ok()),
                     usage: applications::usage(view),
                     superseded: superseded::by_worker(view),
+                    without_volumes: superseded::without_volumes(view),
                     waiting_pods: superseded::waiting_pods(view),
                     api_ca: with_own_ca.and_then(|it| site.kube().on(it).cluster_ca().ok()),
                     ..Report::default()

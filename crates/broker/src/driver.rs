@@ -368,6 +368,9 @@ pub struct Report {
     /// For each worker whose disk was read: the claims of which it has a copy that is no longer in service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub superseded: BTreeMap<String, Vec<String>>,
+    /// The workers that respond, and whose disks have no volume that has been in service. It needs no API server.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub without_volumes: Vec<String>,
     /// The claims that should have backups.
     pub protected: Vec<String>,
     /// The nodes for whose portable volumes the other workers have no room.

@@ -17,7 +17,8 @@ use crate::backup::volumes::{Retention, Run, VolumeOptions, VolumesOutcome, name
 use crate::host::site::Site;
 use crate::model::catalog::{Source, VolumeBackup};
 use crate::model::kube::Pod;
-use crate::model::plan::View;
+use crate::model::plan::{Seen, View};
+use crate::model::render::masters;
 use crate::operations::{Environment, Error};
 
 impl Provisioner {
@@ -98,6 +99,16 @@ pub(super) fn by_worker(view: &View<'_>) -> BTreeMap<String, Vec<String>> {
     view.workers()
         .filter_map(|it| claims(&it.host.name, it.inventory()?))
         .collect()
+}
+
+/// The workers that respond, and have no volume that has been in service.
+pub(super) fn without_volumes(view: &View<'_>) -> Vec<String> {
+    let is_empty = |worker: &&Seen<'_>| match worker.inventory() {
+        Some(it) => used_images(&it).next().is_none() && it.directories.is_empty(),
+        None => !worker.facts.has_own(masters::UNIT),
+    };
+    let workers = view.workers().filter(is_empty);
+    workers.map(|it| it.host.name.clone()).collect()
 }
 
 /// For each worker that is down: the pods that use its claims.

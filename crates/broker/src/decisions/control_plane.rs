@@ -75,9 +75,13 @@ impl Recovery {
                 if slot.disk_loss != Some(DiskLoss::Provider) {
                     slot.rolled_back = claims;
                 }
-            } else if slot.is_departing() {
+                continue;
+            }
+            if slot.is_departing() {
                 slot.state = SlotState::Active;
             }
+            slot.is_unread |=
+                slot.role == Role::Worker && slot.is_member() && slot.stage != Stage::Unused;
         }
         cluster.restore_from = Some(self.file.clone());
     }

@@ -82,7 +82,7 @@ pub(crate) fn decide(
             };
             check_node(cluster, slot, &only_rollbacks, at).map(|()| true)?
         }
-        // A failed cluster was never handed over, and `Deleting` follows a request and the final backup.
+        // A failed cluster spares the hosts with restored volumes, and `Deleting` follows a request and the final backup.
         Asset::Installation => matches!(cluster.phase, Phase::Failed | Phase::Deleting),
         Asset::Host(key) => has_left(cluster, key, at)?,
         Asset::Backup { index, others } => is_superseded(cluster, index, others, at),
@@ -192,6 +192,8 @@ pub(crate) fn release_at(cluster: &Cluster, index: usize, at: &Situation<'_>) ->
         purge_at(cluster, at).filter(|_| cluster.phase == Phase::Deleted)
     } else if is_surplus || cluster.phase != Phase::Running {
         Some(0)
+    } else if kept.has_returned {
+        None
     } else {
         Some(after(
             kept.since.min(at.now).max(at.controls.steady_since),

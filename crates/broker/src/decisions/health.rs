@@ -124,6 +124,8 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
                 cluster.volumes.claims_changed = now;
             }
             slot.rolled_back = bounded(claims);
+            // A worker that is up lists the volumes that the objects lack.
+            slot.is_unread &= facts.is_up != Some(true);
         }
         if slot.request.is_none() && !cluster.operation.is_in_progress() {
             slot.consent = None;
@@ -229,7 +231,7 @@ pub(crate) fn record_removal(cluster: &mut Cluster, node: &str, facts: &NodeFact
         slot.stage = Stage::Joining;
         if slot.state == SlotState::Leaving {
             // Its reset leaves nothing to keep it for.
-            slot.rolled_back.clear();
+            (slot.rolled_back, slot.is_unread) = (Vec::new(), false);
         }
         if slot.disk_loss == Some(DiskLoss::Operator) {
             record_superseded(cluster, node, lost);

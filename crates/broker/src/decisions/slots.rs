@@ -122,14 +122,16 @@ fn cannot_join(slot: &Slot) -> bool {
 pub(crate) fn keep_for_data(cluster: &mut Cluster, now: Millis) {
     let has_data = |it: &mut Slot| it.state == SlotState::Releasing && it.has_unsaved_data();
     for slot in cluster.slots.extract_if(.., has_data) {
+        let awaits_consent = slot.needs_consent();
         cluster.kept_hosts.extend(slot.host.map(|host| KeptHost {
             node: slot.name,
             host,
             claims: slot.rolled_back,
             since: now,
             is_given_up: false,
-            awaits_consent: slot.awaits_consent,
+            awaits_consent,
             is_backed_up: slot.is_backed_up,
+            has_returned: false,
         }));
     }
 }

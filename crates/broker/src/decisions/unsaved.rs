@@ -1,14 +1,14 @@
 //! Tracks the writes that only one host's disk has, and that no volume in service has. Pure.
 //!
-//! Such writes arise when a restore takes the place of a worker that is away, and when the operator deletes a cluster whose volumes
-//! cannot all be backed up. The slot or the kept host names their claims until a restore point has them, and the gate goes by that.
+//! Such writes arise when a restore takes the place of a worker that is away, when an undelete fails after its pods have started, and
+//! when the operator deletes a cluster whose volumes cannot all be backed up. The slot or the kept host names their claims until a restore point has them, and the gate goes by that.
 
 use std::collections::BTreeSet;
 
 use config::roles::Role;
 
 use crate::driver::{BackupReport, Report};
-use crate::model::bounds::bounded;
+use crate::model::bounds::{MAX_ITEMS, bounded};
 use crate::model::record::{Cluster, Slot, SlotState, Stage, SupersededData};
 
 /// Older restore points of superseded data are only in the list of restore points.
@@ -40,10 +40,9 @@ pub(crate) fn record_backup(cluster: &mut Cluster, data: &SupersededData) {
         .find(|it| it.node == data.node)
     {
         // A volume that is no image, such as a host path, is never backed up.
-        if kept.awaits_consent {
-            kept.claims.retain(|it| !data.claims.contains(it));
-        }
-        kept.is_backed_up = true;
+        kept.claims.truncate(MAX_ITEMS);
+        kept.claims.retain(|it| !data.claims.contains(it));
+        (kept.is_backed_up, kept.has_returned) = (true, true);
     } else {
         // Only a check clears a member's claims, because a restore in its place may be under way.
         cluster.check_at = 0;
@@ -62,6 +61,31 @@ pub(crate) fn record_backup(cluster: &mut Cluster, data: &SupersededData) {
     }
 }
 
+/// Records that a host has responded, but that the backup of its superseded data has failed.
+pub(crate) fn record_return(cluster: &mut Cluster, node: &str) {
+    for kept in cluster.kept_hosts.iter_mut().filter(|it| it.node == node) {
+        kept.has_returned = true;
+    }
+}
+
+/// Marks the hosts that an unfinished undelete must keep, because pods may have written to the volumes that it has restored.
+///
+/// No restore point is taken of them: that of a partly restored cluster would become the newest.
+pub(crate) fn spare_restored_hosts(cluster: &mut Cluster, check: &Report) {
+    for index in 0..cluster.slots.len() {
+        let claims = bounded(cluster.claims_on(&cluster.slots[index].name));
+        let slot = &mut cluster.slots[index];
+        if may_have_volumes(slot) && !check.without_volumes.contains(&slot.name) {
+            (slot.awaits_consent, slot.rolled_back) = (true, claims);
+        }
+    }
+}
+
+fn may_have_volumes(slot: &Slot) -> bool {
+    let has_disk = slot.stage != Stage::Unused && slot.state != SlotState::Releasing;
+    slot.role.is_worker() && has_disk && slot.disk_loss.is_none()
+}
+
 /// Marks the hosts that a delete must keep, because they may have writes that its final restore point lacks.
 ///
 /// `point` is `None` if it failed. `check` was made after it, and is recorded.
@@ -71,8 +95,7 @@ pub(crate) fn spare_hosts(cluster: &mut Cluster, point: Option<&BackupReport>, c
     let saved = BTreeSet::from_iter(saved.map(|it| &it.claim));
     for index in 0..cluster.slots.len() {
         let slot = &cluster.slots[index];
-        let has_disk = slot.stage != Stage::Unused && slot.state != SlotState::Releasing;
-        if !slot.role.is_worker() || !has_disk || slot.disk_loss.is_some() {
+        if !may_have_volumes(slot) {
             continue;
         }
         let failed = point.and_then(|it| it.unsaved.get(&slot.name));
@@ -90,6 +113,7 @@ pub(crate) fn spare_hosts(cluster: &mut Cluster, point: Option<&BackupReport>, c
         let slot = &mut cluster.slots[index];
         slot.awaits_consent = is_unknown || !unsaved.is_empty();
         slot.is_backed_up = is_read && unsaved.is_empty();
+        slot.is_unread &= !is_read;
         slot.rolled_back = unsaved;
     }
     for kept in &mut cluster.kept_hosts {
@@ -100,8 +124,35 @@ pub(crate) fn spare_hosts(cluster: &mut Cluster, point: Option<&BackupReport>, c
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::decisions::{gate, slots};
     use crate::driver::VolumeResult;
-    use crate::fixtures;
+    use crate::fixtures::{self, MONDAY};
+
+    #[test]
+    fn a_returned_host_is_released_only_once_all_its_claims_are_backed_up() {
+        let release_at = |events: &dyn Fn(&mut Cluster)| {
+            let mut cluster = fixtures::running();
+            let slot = cluster.slot_mut("worker-4").unwrap();
+            slot.state = SlotState::Releasing;
+            slot.rolled_back = vec!["shop/db".to_owned(), "shop/files".to_owned()];
+            slots::keep_for_data(&mut cluster, MONDAY);
+            events(&mut cluster);
+            gate::release_at(&cluster, 0, &fixtures::at(MONDAY))
+        };
+        let saved = |claims: &[&str]| SupersededData {
+            point: "worker-4-1".to_owned(),
+            node: "worker-4".to_owned(),
+            claims: claims.iter().map(|&it| it.to_owned()).collect(),
+        };
+        assert!(release_at(&|_| ()) > Some(MONDAY));
+        assert_eq!(release_at(&|it| record_return(it, "worker-4")), None);
+        assert_eq!(
+            release_at(&|it| record_backup(it, &saved(&["shop/db"]))),
+            None
+        );
+        let all = saved(&["shop/db", "shop/files"]);
+        assert_eq!(release_at(&|it| record_backup(it, &all)), Some(0));
+    }
 
     fn spared(point: Option<&BackupReport>, check: &Report) -> Vec<String> {
         let mut cluster = fixtures::running();

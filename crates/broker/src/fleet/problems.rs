@@ -3,7 +3,7 @@
 use super::{Problem, Reporter, notices, verb};
 use crate::decisions::health;
 use crate::decisions::schedule::{self, Task};
-use crate::decisions::{control_plane, limits, volumes};
+use crate::decisions::{control_plane, gate, limits, volumes};
 use crate::model::clock::{DAY, Millis, after};
 use crate::model::record::{
     Chore, Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, Stage, UpgradeState,
@@ -89,8 +89,10 @@ impl Reporter<'_> {
             );
             problems.push(problem("create", 0, &text));
         }
-        for kept in &cluster.kept_hosts {
-            if kept.awaits_consent && kept.is_needed() && cluster.phase == Phase::Running {
+        for (index, kept) in cluster.kept_hosts.iter().enumerate() {
+            if cluster.phase != Phase::Deleted
+                && gate::release_at(cluster, index, &self.at).is_none()
+            {
                 let when = if kept.is_backed_up {
                     ""
                 } else {

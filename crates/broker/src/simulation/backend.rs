@@ -234,9 +234,18 @@ impl Backend for Simulated<'_> {
             self.restore_etcd(desired, context)?;
             return self.install(desired, context);
         }
-        self.install(desired, context)?;
-        self.world()?.restore_databases(&self.job.key);
-        Ok(())
+        let result = self.install(desired, context);
+        if result
+            .as_ref()
+            .err()
+            .is_none_or(|it| it.kind == FailureKind::Incomplete)
+        {
+            self.world()?.restore_databases(&self.job.key)?;
+            // The pods of the first volumes run while the others are restored.
+            self.wait(5 * MINUTE, FailureKind::Step)?
+                .finish_restore(&self.job.key)?;
+        }
+        result
     }
 
     fn destroy(&self, desired: &Desired<'_>, _: &dyn Context, _: &Permit) -> Result<(), Failure> {
@@ -252,7 +261,10 @@ impl Backend for Simulated<'_> {
                 machine.superseded.extend(machine.data.remove_entry(&claim));
             }
             if slot.awaits_consent {
-                world.count("host kept by a delete");
+                world.count(match cluster.phase {
+                    Phase::Failed => "host kept by a failed undelete",
+                    _ => "host kept by a delete",
+                });
             } else if slot.is_member() && world.is_reachable(&world.machines[&key]) {
                 world.erase(&key);
             }
@@ -316,6 +328,10 @@ impl Backend for Simulated<'_> {
                 "the host is unreachable",
             ));
         }
+        world
+            .machines
+            .entry(key.clone())
+            .and_modify(|it| it.has_returned = true);
         let site = &world.sites[&self.job.key];
         match site.is_over_quota || site.backups.is_empty() {
             true => Err(Failure::new(FailureKind::Rejected, "the quota is full")),

@@ -40,6 +40,12 @@ impl World {
         {
             let (machine, node) = (self.machine(slot), &slot.name);
             let is_up = self.is_up(machine);
+            if self.is_reachable(machine)
+                && machine.data.is_empty()
+                && machine.superseded.is_empty()
+            {
+                report.without_volumes.push(node.clone());
+            }
             if slot.is_member() {
                 report
                     .unreachable
@@ -248,6 +254,7 @@ impl Simulated<'_> {
             (machine.is_node, machine.release) = (true, Some(desired.release.version));
         }
         world.site(name).lacks_etcd = false;
+        world.forget_newer_claims(name);
         world.count("control plane restored");
         Ok(())
     }

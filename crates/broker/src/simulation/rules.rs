@@ -418,7 +418,7 @@ impl World {
             let mut kept = record.kept_hosts.iter();
             let is_left_over = machine.state != State::Broken && self.is_saved_elsewhere(machine);
             (is_left_over || record.phase == Phase::Deleted)
-                && kept.any(|it| it.node == machine.node && it.awaits_consent)
+                && kept.any(|it| it.node == machine.node && (it.awaits_consent || it.has_returned))
         };
         let machines = || self.machines_of(&summary.name).filter(|it| !stays(it));
         if record.phase != Phase::Running {

@@ -7,6 +7,7 @@ use config::roles::Role;
 use super::world::{Machine, Point, State, World};
 use crate::driver::{BackupReport, Report, VolumeResult};
 use crate::model::clock::{Millis, after};
+use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Cluster, OperationKind, Phase};
 
 impl World {
@@ -134,7 +135,7 @@ impl World {
     }
 
     /// Gives the databases that no machine has in service their newest restore points, on the first worker.
-    pub(super) fn restore_databases(&mut self, cluster: &str) {
+    pub(super) fn restore_databases(&mut self, cluster: &str) -> Result<(), Failure> {
         let mut points = self.sites[cluster].points.clone();
         points.retain(|claim, _| {
             self.machines_of(cluster)
@@ -147,10 +148,47 @@ impl World {
                 && it.is_node
                 && it.state != State::Broken
         };
-        if let Some(worker) = workers.find(is_worker) {
-            for (claim, point) in points {
-                worker.databases.push(claim.clone());
-                worker.data.insert(claim, point.writes);
+        let Some(worker) = workers.find(is_worker) else {
+            let needs_worker = !points.is_empty() && self.records[cluster].shape.workers > 0;
+            return match needs_worker {
+                true => Err(Failure::new(FailureKind::Invalid, "no worker has room")),
+                false => Ok(()),
+            };
+        };
+        for (claim, point) in points {
+            worker.databases.push(claim.clone());
+            worker.data.insert(claim, point.writes);
+        }
+        Ok(())
+    }
+
+    /// The rest of an undelete, during which the restored databases get writes.
+    pub(super) fn finish_restore(&mut self, cluster: &str) -> Result<(), Failure> {
+        let serving = self.machines_of(cluster).filter(|it| self.is_up(it));
+        let databases = serving.filter_map(|it| Some((it.key(), it.databases.first()?.clone())));
+        for (key, claim) in Vec::from_iter(databases) {
+            self.acknowledge(&key, &claim);
+        }
+        // Another of the tenant's objects can make every attempt fail.
+        match self.sites[cluster].has_budget {
+            true => Err(Failure::new(FailureKind::Step, "a volume is not restored")),
+            false => self.need_api(cluster),
+        }
+    }
+
+    /// Objects from a restore point lack the claims that are newer, and only a worker that responds can tell of those.
+    pub(super) fn forget_newer_claims(&mut self, cluster: &str) {
+        let points = self.sites[cluster].points.clone();
+        let absent = self
+            .machines_of(cluster)
+            .filter(|it| !self.is_reachable(it));
+        for key in Vec::from_iter(absent.map(Machine::key)) {
+            let machine = self.machines.get_mut(&key).expect("it was just found");
+            for claim in machine
+                .databases
+                .extract_if(.., |it| !points.contains_key(it))
+            {
+                machine.superseded.extend(machine.data.remove_entry(&claim));
             }
         }
     }
@@ -188,7 +226,7 @@ impl World {
                 let newer = std::mem::replace(&mut writes, point.writes.clone());
                 if !machine.is_listed_as_lost {
                     source.superseded.push((claim.clone(), newer));
-                    source.rolled_back = Some(self.time);
+                    (source.rolled_back, source.has_returned) = (Some(self.time), false);
                 }
                 source.given_up.extend(is_accepted.then(|| claim.clone()));
                 self.count("rollback");
@@ -220,7 +258,7 @@ impl World {
         machine.volumes.append(&mut machine.databases);
     }
 
-    /// A disk with data that was rolled back stays for its time, unless two newer ones do.
+    /// A disk with data that was rolled back stays for its time, or until its backup if it has returned, unless two newer ones do.
     pub(super) fn check_release_of_data(&mut self, machine: &Machine) {
         let Some(since) = machine
             .rolled_back
@@ -242,7 +280,7 @@ impl World {
                 .any(|it| it.node == machine.node && it.is_given_up);
         let expiry = after(since, self.policy.config.maintenance.keep_replaced_for);
         self.require(
-            expiry <= self.time || newer >= 2 || is_given_up,
+            (expiry <= self.time && !machine.has_returned) || newer >= 2 || is_given_up,
             "rule 1: a disk with newer data is released early",
         );
         self.count("kept host released");

@@ -87,6 +87,8 @@ pub(super) struct Machine {
     pub(super) databases: Vec<String>,
     /// When its databases were restored elsewhere, which left their newest data only here.
     pub(super) rolled_back: Option<Millis>,
+    /// Whether the broker has reached it for the sake of that data.
+    pub(super) has_returned: bool,
     /// The copies that are or were last in service, by claim.
     pub(super) data: BTreeMap<String, Writes>,
     /// The copies that a restore has superseded.
@@ -186,6 +188,7 @@ impl Machine {
             volumes: Vec::new(),
             databases: Vec::new(),
             rolled_back: None,
+            has_returned: false,
             data: BTreeMap::new(),
             superseded: Vec::new(),
             given_up: BTreeSet::new(),

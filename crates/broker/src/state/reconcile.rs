@@ -103,9 +103,9 @@ fn hosts(cluster: &mut Cluster, hosts: &BTreeMap<String, Host>, notes: &mut Vec<
             // This state is final, so it cannot be out of date.
             Some(it) if it.state == SlotState::Releasing => {
                 (slot.state, slot.rolled_back) = (it.state, it.rolled_back.clone());
-                slot.awaits_consent = it.awaits_consent;
+                slot.awaits_consent = it.needs_consent();
             }
-            Some(it) => slot.initial_size = it.initial_size,
+            Some(it) => (slot.initial_size, slot.is_unread) = (it.initial_size, it.is_unread),
             None => notes.push(format!("adopt {node} ({})", host.address)),
         }
         cluster.slots.push(slot);

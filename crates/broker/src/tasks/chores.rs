@@ -8,7 +8,7 @@ use crate::model::record::{Attempt, Chore, Cluster, Drift, Phase, Subject, Upgra
 
 pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
     let result = attempt(session.job, || match chore {
-        Chore::Release if session.cluster().phase == Phase::Failed => order::tear_down(session),
+        Chore::Release if session.cluster().phase == Phase::Failed => order::clean_up(session),
         Chore::Release => hosts::release(session),
         Chore::Replace => replace::run(session),
         Chore::Upgrade => rollout::run(session, chore, Subject::Release),

@@ -73,11 +73,16 @@ fn succeed(cluster: &mut Cluster, phase: Phase) {
 }
 
 fn create(session: &Session<'_>) -> Result<(), Failure> {
-    let title = match session.cluster().backups.is_empty() {
-        true => "Creating the cluster",
-        false => "Restoring the cluster",
+    let is_undelete = !session.cluster().backups.is_empty();
+    let title = match is_undelete {
+        true => "Restoring the cluster",
+        false => "Creating the cluster",
     };
-    converge::reconcile(session, title)?;
+    match converge::reconcile(session, title) {
+        // It has its volumes, and serves. The workers that were skipped are repaired or replaced like any other.
+        Err(failure) if is_undelete && failure.kind == FailureKind::Incomplete => {}
+        result => result?,
+    }
     check_domains(session)?;
     let at = session.at();
     let check_at = schedule::first_check(at.config, at.now);
@@ -127,7 +132,11 @@ fn delete(session: &Session<'_>) -> Result<(), Failure> {
     let skip_backup = cluster.operation.skip_backup;
     let is_running = cluster.phase == Phase::Running;
     match skip_backup {
-        _ if !is_running || retention.is_zero() => {}
+        _ if retention.is_zero() => {}
+        Some(SkipBackup::KeepHosts) if matches!(cluster.phase, Phase::Creating | Phase::Failed) => {
+            spare_restored_hosts(session)?;
+        }
+        _ if !is_running => {}
         Some(choice) => save_volumes(session, choice)?,
         None => drop(backup::take(session, "Taking the final backup")?),
     }
@@ -192,8 +201,26 @@ fn save_volumes(session: &Session<'_>, choice: SkipBackup) -> Result<(), Failure
     }
 }
 
+/// Gives up the hosts of a cluster that could not be created or undeleted.
+pub(super) fn clean_up(session: &Session<'_>) -> Result<(), Failure> {
+    spare_restored_hosts(session)?;
+    tear_down(session)
+}
+
+fn spare_restored_hosts(session: &Session<'_>) -> Result<(), Failure> {
+    let cluster = session.cluster();
+    if cluster.is_installed && !cluster.backups.is_empty() {
+        let check = session.check()?;
+        session.update(|it| {
+            unsaved::spare_restored_hosts(it, &check);
+            it.health = None;
+        })?;
+    }
+    Ok(())
+}
+
 /// Removes the cluster from the route registry and from its hosts, and releases them.
-pub(super) fn tear_down(session: &Session<'_>) -> Result<(), Failure> {
+fn tear_down(session: &Session<'_>) -> Result<(), Failure> {
     let cluster = session.cluster();
     let permit = gate::decide(&cluster, Asset::Installation, &session.at())
         .map_err(|it| it.of(&cluster.name))?;

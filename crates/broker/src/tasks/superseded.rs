@@ -17,7 +17,10 @@ pub(super) fn back_up(session: &Session<'_>) -> Result<(), Failure> {
     for (slot, has_left) in unsaved::candidates(&cluster) {
         match back_up_host(session, &slot, has_left) {
             Err(error) if error.kind == FailureKind::Cancelled => return Err(error),
-            Err(error) if error.kind != FailureKind::Unreachable => failure = Some(error),
+            Err(error) if error.kind != FailureKind::Unreachable => {
+                session.update(|it| unsaved::record_return(it, &slot.name))?;
+                failure = Some(error);
+            }
             _ => {}
         }
     }

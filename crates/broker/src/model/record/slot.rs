@@ -35,7 +35,10 @@ pub struct Slot {
     /// The claims of which its disk has writes that neither a volume in service nor a backup has, as after a restore in its place.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rolled_back: Vec<String>,
-    /// Whether its cluster is deleted without the tenant's consent, and its disk may have writes that no backup has.
+    /// Whether its disk has not been read since the cluster's objects were restored, so that it may have volumes which they lack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unread: bool,
+    /// Whether its cluster is destroyed without the tenant's consent, and its disk may have writes that no backup has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_consent: bool,
     /// Whether the final restore point of that delete has all its known volumes.
@@ -72,15 +75,18 @@ pub struct KeptHost {
     /// Whether nobody has accepted the loss of that data. The host is then kept for as long as the cluster can be restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_consent: bool,
-    /// Whether a restore point has its volumes by now. If it awaits consent, `claims` then has only those that cannot be backed up.
+    /// Whether a restore point has its volumes by now. `claims` then has only those that cannot be backed up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backed_up: bool,
+    /// Whether it has responded since it left. Its disk exists then, and does not expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_returned: bool,
 }
 
 impl KeptHost {
     /// Whether its data is neither given up nor all in a restore point. One that awaits consent may have host paths that no check saw.
     pub(crate) fn is_needed(&self) -> bool {
-        !self.is_given_up && (self.awaits_consent || !self.is_backed_up)
+        !self.is_given_up && (self.awaits_consent || !self.is_backed_up || !self.claims.is_empty())
     }
 }
 
@@ -145,6 +151,7 @@ impl Slot {
             request: None,
             consent: None,
             rolled_back: Vec::new(),
+            is_unread: false,
             awaits_consent: false,
             is_backed_up: false,
             disk_loss: None,
@@ -153,7 +160,13 @@ impl Slot {
 
     /// Whether its host must be kept for the data on its disk when it leaves.
     pub(crate) fn has_unsaved_data(&self) -> bool {
-        self.awaits_consent || !self.rolled_back.is_empty()
+        self.needs_consent() || !self.rolled_back.is_empty()
+    }
+
+    /// Whether its disk may have data that no backup has, and whose loss nobody has accepted.
+    pub(crate) fn needs_consent(&self) -> bool {
+        let is_written_off = self.disk_loss.is_some() || self.consent == Some(Consent::Operator);
+        self.awaits_consent || (self.is_unread && !is_written_off)
     }
 
     /// Whether the loss of this claim's volume is accepted.
