@@ -208,7 +208,7 @@ pub(crate) enum ApiToken {
         /// Name of the token
         name: String,
         /// Role in the account
-        #[arg(long, value_parser = PossibleValuesParser::new(["admin", "viewer"]).map(|it| if it == "admin" { Role::Admin } else { Role::Viewer }))]
+        #[arg(long, value_parser = PossibleValuesParser::new(["admin", "viewer", "member"]).try_map(|it| serde_json::from_value::<Role>(it.into())))]
         role: Role,
         /// Limit it to this cluster, or to names that start like `pr-*` [default: all clusters]
         #[arg(long = "cluster", value_name = "NAME", value_delimiter = ',')]
@@ -217,10 +217,13 @@ pub(crate) enum ApiToken {
         #[arg(long, value_name = "DURATION")]
         expires: Option<String>,
     },
-    /// Revoke an API token
+    /// Revoke an API token, and the credentials that it has created
     Revoke {
         /// Name of the token
         name: String,
+        /// Leave this credential of the token valid
+        #[arg(long, value_name = "CLUSTER/NAME", value_delimiter = ',')]
+        keep: Vec<String>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,

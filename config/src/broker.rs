@@ -10,7 +10,7 @@ mod window;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use login::OidcLogin;
+pub use login::{MAX_CLUSTER_PATTERNS, OidcLogin, check_cluster_pattern};
 pub use plans::{PlansFile, Release, Service, ServicePlan, check_pod_network};
 pub use template::{Template, parse_settings};
 pub use window::Window;

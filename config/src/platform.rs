@@ -14,7 +14,7 @@ pub use self::backups::OffsiteBackups;
 pub use self::dns::PlatformDns;
 use self::section::SectionKind;
 pub use self::section::{FILES, Section, Upload};
-use crate::broker::login::groups;
+use crate::broker::login::{check_limited_groups, group_clusters, groups};
 use crate::broker::{BrokerConfig, PlansFile, Program};
 use crate::cluster::{ClusterSpec, Firewall, Host, Maintenance, ReadHost, SshDefaults};
 use crate::error::{ConfigErrors, InvalidValue};
@@ -88,10 +88,19 @@ declare_mapping! {
         pub admins: Vec<String> = defaulted(groups(), json!([])),
         /// Groups whose members can see its clusters, and use kubectl with the role `view`.
         pub viewers: Vec<String> = defaulted(groups(), json!([])),
+        /// Groups that only log in. In kubectl, they have the rights that a cluster's administrators bind to them.
+        pub members: Vec<String> = defaulted(groups(), json!([])),
+        /// Limits a group to some clusters, as in `contractors: [shop, 'pr-*']`. Any other group has its role for all clusters.
+        pub clusters: Vec<(String, Vec<String>)> = defaulted(group_clusters(), json!({})),
     }
     check(f) {
         if marketplace == Some(Some(true)) && tenant.as_ref().is_some_and(Option::is_some) {
             f.refuse("marketplace", InvalidValue::new("contradicts `tenant`").help("remove one of the two"));
+        }
+        if let (Some(limits), Some(admins), Some(viewers), Some(members)) = (&clusters, &admins, &viewers, &members)
+            && let Err(reason) = check_limited_groups(limits, [admins, viewers, members])
+        {
+            f.refuse("clusters", reason);
         }
     }
 }
@@ -270,9 +279,12 @@ impl Mapping for PlatformSpec {
             let lacks_provider = broker.as_ref().is_some_and(|it| it.value.oidc.is_none());
             for account in accounts {
                 let Account {
-                    admins, viewers, ..
+                    admins,
+                    viewers,
+                    members,
+                    ..
                 } = &account.value;
-                if lacks_provider && !(admins.is_empty() && viewers.is_empty()) {
+                if lacks_provider && [admins, viewers, members].iter().any(|it| !it.is_empty()) {
                     let reason = InvalidValue::new("has groups, but there is no provider");
                     f.refuse_item(account, reason.help("set `broker.oidc`"));
                 }

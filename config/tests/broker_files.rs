@@ -69,6 +69,17 @@ fn a_mistake_in_the_settings_or_the_pool_is_reported_at_its_line() {
 }
 
 #[test]
+fn a_limit_for_a_group_without_a_role_is_rejected() {
+    let case = (
+        "\nedge:",
+        "\naccounts: [{name: acme, clusters: {stuff: [shop]}}]\nedge:",
+        "stuff",
+        "has no role in this account",
+    );
+    assert_rejected(PlatformSpec::parse, PLATFORM, &[case]);
+}
+
+#[test]
 fn a_platforms_groups_need_a_provider() {
     let case = (
         "\nedge:",

@@ -52,21 +52,35 @@ impl Account {
                 ));
                 Ok(())
             }
-            ApiToken::Revoke { name, yes } => {
-                prompt::confirm(
-                    yes,
-                    &format!("Whatever uses the API token {name} will lose access."),
-                    "yes",
-                )?;
-                self.api.send::<()>(
-                    Method::DELETE,
-                    &["accounts", &self.name, "tokens", &name],
-                    &(),
-                )?;
-                progress(&format!("The API token {name} is revoked."));
-                Ok(())
-            }
+            ApiToken::Revoke { name, keep, yes } => self.revoke_api_token(&name, &keep, yes),
         }
+    }
+
+    fn revoke_api_token(&self, name: &str, keep: &[String], yes: bool) -> Result<()> {
+        let ApiTokens { tokens } = self.api.get(&["accounts", &self.name, "tokens"])?;
+        let token = tokens.into_iter().find(|it| it.name == name);
+        let mut lost = token.map(|it| it.credentials).unwrap_or_default();
+        lost.retain(|it| !keep.contains(it));
+        let also = if lost.is_empty() {
+            String::new()
+        } else {
+            format!(
+                " These credentials, which it has created, are revoked with it: {}.",
+                lost.join(", ")
+            )
+        };
+        let effect = format!("Whatever uses the API token {name} will lose access.{also}");
+        prompt::confirm(yes, &one_line(&effect), "yes")?;
+        self.api.send_with_query::<()>(
+            Method::DELETE,
+            &["accounts", &self.name, "tokens", name],
+            &[("keep", &keep.join(","))],
+            &(),
+        )?;
+        progress(&one_line(&format!(
+            "The API token {name} is revoked.{also}"
+        )));
+        Ok(())
     }
 }
 

@@ -15,7 +15,7 @@ use crate::output::{self, one_line};
 use crate::tokens;
 
 const PLUGIN_API: &str = "client.authentication.k8s.io/v1";
-/// A token with less time left is renewed.
+/// A token is renewed when less than this is left, and less than half of its lifetime.
 const RENEW_SECONDS: u64 = 120;
 
 impl Account {
@@ -57,7 +57,7 @@ impl Account {
 
     pub(super) fn print_token(mut self, cluster: &str) -> Result<()> {
         let token = match tokens::find(&self.token_key(cluster)) {
-            Some((token, seconds)) if seconds >= RENEW_SECONDS => token,
+            Some((token, seconds)) if seconds >= RENEW_SECONDS.min(token.expires_in / 2) => token,
             Some((token, _)) => {
                 self.api.retry_for = Duration::ZERO;
                 match self.new_token(cluster) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
-use super::login::{OidcLogin, groups};
+use super::login::{OidcLogin, check_limited_groups, group_clusters, groups};
 use super::{Backups, Program, Window};
 use crate::document::Node;
 use crate::error::InvalidValue;
@@ -116,8 +116,13 @@ impl Account {
         self.tenant.as_ref().unwrap_or(&self.name)
     }
 
+    /// The groups that have a role in it.
+    pub fn groups(&self) -> impl Iterator<Item = &String> {
+        self.admins.iter().chain(&self.viewers).chain(&self.members)
+    }
+
     fn check_login(&self, has_provider: bool) -> Result<(), InvalidValue> {
-        let has_groups = !self.admins.is_empty() || !self.viewers.is_empty();
+        let has_groups = self.groups().next().is_some();
         if has_groups && !has_provider {
             return Err(
                 InvalidValue::new("has groups, but there is no provider").help("set `oidc`")
@@ -151,7 +156,7 @@ declare_mapping! {
     pub struct Account {
         /// The user name for basic authentication.
         pub name: String = required(label()),
-        /// File with the password, at least 16 characters. Only its owner may be able to read it. Required without `admins` or `viewers`.
+        /// File with the password, at least 16 characters. Only its owner may be able to read it. Required if no group has a role.
         pub password_file: Option<PathBuf> = optional(FilePath),
         /// The tenant of all orders from this account. Default: its name.
         pub tenant: Option<String> =
@@ -163,10 +168,19 @@ declare_mapping! {
         pub admins: Vec<String> = defaulted(groups(), json!([])),
         /// Groups whose members can see its clusters, and use kubectl with the role `view`.
         pub viewers: Vec<String> = defaulted(groups(), json!([])),
+        /// Groups that only log in. In kubectl, they have the rights that a cluster's administrators bind to them.
+        pub members: Vec<String> = defaulted(groups(), json!([])),
+        /// Limits a group to some clusters, as in `contractors: [shop, 'pr-*']`. Any other group has its role for all clusters.
+        pub clusters: Vec<(String, Vec<String>)> = defaulted(group_clusters(), json!({})),
     }
     check(f) {
         if marketplace == Some(Some(true)) && tenant.as_ref().is_some_and(Option::is_some) {
             f.refuse("marketplace", InvalidValue::new("contradicts `tenant`").help("remove one of the two"));
+        }
+        if let (Some(limits), Some(admins), Some(viewers), Some(members)) = (&clusters, &admins, &viewers, &members)
+            && let Err(reason) = check_limited_groups(limits, [admins, viewers, members])
+        {
+            f.refuse("clusters", reason);
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::net::kinds::duration;
 use crate::net::url::check_authority;
 use crate::net::{HOUR, MINUTE};
 use crate::reader::declare_mapping;
-use crate::reader::kinds::{Boolean, FilePath, List, Scalar, Text, list, named, text};
+use crate::reader::kinds::{Boolean, FilePath, List, Named, Scalar, Text, list, named, text};
 
 declare_mapping! {
     /// The `oidc` section.
@@ -68,6 +68,54 @@ fn check_parameter(name: &str) -> Result<(), InvalidValue> {
 /// Groups at the provider.
 pub(crate) fn groups() -> List<Text<String>> {
     list(name()).of_length(0..=100)
+}
+
+/// The clusters that each group is limited to.
+pub(crate) fn group_clusters() -> Named<List<Text<String>>> {
+    let pattern = text("a cluster's name or a prefix", None, |it| {
+        check_cluster_pattern(it).map(|()| it.to_owned())
+    });
+    // `check_limited_groups` checks the names.
+    named(
+        "\\S",
+        |_| Ok(()),
+        list(pattern).of_length(1..=MAX_CLUSTER_PATTERNS),
+    )
+}
+
+/// Refuses a limit for a group without a role. After a typing error, the group that was meant would have all clusters.
+pub(crate) fn check_limited_groups(
+    limits: &[(String, Vec<String>)],
+    roles: [&[String]; 3],
+) -> Result<(), InvalidValue> {
+    let mut limited = limits.iter().map(|it| &it.0);
+    match limited.find(|group| !roles.iter().any(|it| it.contains(group))) {
+        None => Ok(()),
+        Some(group) => Err(InvalidValue::new(format!(
+            "`clusters` names the group {}, which has no role in this account",
+            quoted(group)
+        ))
+        .help("write it as in `admins`, `viewers` or `members`")),
+    }
+}
+
+/// The most names and prefixes that a group or an API token can be limited to.
+pub const MAX_CLUSTER_PATTERNS: usize = 50;
+
+/// Checks a cluster's name, or a prefix that ends with `*`.
+///
+/// # Errors
+/// If it is neither.
+pub fn check_cluster_pattern(pattern: &str) -> Result<(), InvalidValue> {
+    let name = pattern.strip_suffix('*').unwrap_or(pattern);
+    let is_forbidden = |it: char| it.is_control() || "*, ".contains(it);
+    if (1..=255).contains(&name.len()) && !name.contains(is_forbidden) {
+        return Ok(());
+    }
+    Err(InvalidValue::new(format!(
+        "{} is neither a cluster's name nor a prefix such as pr-*",
+        quoted(pattern)
+    )))
 }
 
 fn name() -> Text<String> {

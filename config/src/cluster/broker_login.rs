@@ -12,6 +12,8 @@ pub const PREFIX: &str = "gatehouse:";
 pub const ADMINS: &str = "admins";
 /// The group of its viewers, without [`PREFIX`].
 pub const VIEWERS: &str = "viewers";
+/// The group of its members, without [`PREFIX`]. Gatehouse binds no role to it.
+pub const MEMBERS: &str = "members";
 
 /// The length of a P-256 coordinate in base64url.
 const COORDINATE_CHARS: usize = 43;

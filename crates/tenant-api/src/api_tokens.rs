@@ -47,6 +47,9 @@ pub struct ApiToken {
     pub expired: bool,
     /// When it was last used, to within a minute.
     pub last_used: Option<String>,
+    /// The credentials that it has created, each as `CLUSTER/NAME`. They are revoked with it.
+    #[serde(default)]
+    pub credentials: Vec<String>,
 }
 
 /// A new API token. No other response has its secret.

@@ -230,6 +230,10 @@ pub struct Cluster {
     /// What runs in it, unless the last health check could not read that.
     #[serde(default)]
     pub applications: Option<crate::Applications>,
+    /// The user's role for this cluster. A member gets no parameters, nodes, domains, backups, history, notices or applications.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<crate::Role>)]
+    pub role: Option<Extensible<crate::Role>>,
 }
 
 /// A host of a cluster.

@@ -99,15 +99,17 @@ pub struct ListedSession {
 pub struct Membership {
     /// The account's name.
     pub name: String,
-    /// What the user may do there.
+    /// The user's highest role there. A cluster has the role that applies to it.
     #[schema(value_type = Role)]
     pub role: Extensible<Role>,
 }
 
-/// What a user may do in an account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+/// What a user may do in an account. Each role includes the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
+    /// See the clusters' names and states, and use kubectl with only the rights that a cluster's RBAC grants.
+    Member,
     /// Read, and use kubectl with the role `view`.
     Viewer,
     /// Everything.

@@ -75,6 +75,7 @@ fn every_route_refuses_another_tenant_a_viewer_and_a_visitor() {
         json!({"role": "admin", "clusters": ["lab", "sh*"]}),
     );
     let viewer_token = token_with("viewer", json!({}));
+    let member_token = token_with("member", json!({"role": "member"}));
     let elsewhere = token_with(
         "elsewhere",
         json!({"role": "admin", "clusters": ["sho", "shop-*"]}),
@@ -169,6 +170,8 @@ fn every_route_refuses_another_tenant_a_viewer_and_a_visitor() {
                 "{name}: {own:?}"
             );
         }
+        let is_refused = member_token.call(method, path, body).status == 403;
+        assert_eq!(is_refused, needs("admin") || needs("viewer"), "{name}");
         let reply = viewer.call(method, path, body);
         assert_eq!(
             viewer_token.call(method, path, body).status,

@@ -67,7 +67,7 @@ fn a_token_names_its_user_and_its_cluster_and_needs_no_job() {
         );
         assert_eq!(
             claims["exp"].as_u64().unwrap() - claims["iat"].as_u64().unwrap(),
-            600
+            if name == "token:ci" { 45 } else { 600 }
         );
     }
     let [of_shop, of_lab] =
@@ -257,4 +257,151 @@ fn a_credential_lists_everybody_who_has_it() {
         listed["credentials"][0]["downloaded_by"],
         json!(["token ci"])
     );
+}
+
+#[test]
+fn a_member_only_logs_in() {
+    let broker = start(&[("1.32.0", "with-tokens")]);
+    let admin = broker.log_in("acme");
+    let order = json!({"parameters": {"domains": ["private.shop.example"]}});
+    admin.call("PUT", SHOP, &order).expect(200);
+    assert!(
+        admin
+            .reaches(SHOP, "healthy")
+            .to_string()
+            .contains("private.shop")
+    );
+    let member = broker.with_api_token(&admin, "web", &json!({"role": "member"}));
+    assert_eq!(
+        signed_token(&member, SHOP).unwrap()[1]["groups"],
+        json!(["members"])
+    );
+    for path in [SHOP, "accounts/acme/clusters"] {
+        let seen = member
+            .call("GET", path, &Value::Null)
+            .expect(200)
+            .to_string();
+        assert!(seen.contains("healthy"), "{seen}");
+        assert!(
+            !seen.contains("private.shop") && !seen.contains("requested_by"),
+            "{seen}"
+        );
+    }
+    for part in ["logs", "volumes", "traffic", "credentials"] {
+        let refusal = member
+            .call("GET", &format!("{SHOP}/{part}"), &Value::Null)
+            .expect(403);
+        assert!(
+            refusal.to_string().contains("a member of the account acme"),
+            "{refusal}"
+        );
+    }
+    member.call("DELETE", SHOP, &Value::Null).expect(403);
+}
+
+#[test]
+fn a_groups_role_ends_at_its_clusters() {
+    let broker = start(&[("1.32.0", "with-tokens")]);
+    let provider = broker.with_provider(&broker.address().to_string(), "1h");
+    broker.configure(json!({"accounts": [{
+        "name": "acme", "password_file": "password", "admins": ["testers"], "members": ["contractors"],
+        "clusters": {"testers": ["pr-*"], "contractors": ["shop"]},
+    }]}));
+    broker.restart();
+    let (owner, lab, preview) = (
+        broker.log_in("acme"),
+        "accounts/acme/clusters/lab",
+        "accounts/acme/clusters/pr-1",
+    );
+    create(&owner, SHOP);
+    create(&owner, lab);
+    provider
+        .set_user("tess", &["testers", "contractors"])
+        .unwrap();
+    let tess = broker.log_in_at(&provider, "tess");
+    create(&tess, preview);
+    for (path, role, groups) in [
+        (preview, "admin", ["group:testers", "admins"]),
+        (SHOP, "member", ["group:contractors", "members"]),
+    ] {
+        assert_eq!(
+            signed_token(&tess, path).unwrap()[1]["groups"],
+            json!(groups)
+        );
+        assert_eq!(
+            tess.call("GET", path, &Value::Null).expect(200)["role"],
+            role
+        );
+    }
+    let listed = tess
+        .call("GET", "accounts/acme/clusters", &Value::Null)
+        .expect(200);
+    let names = listed["clusters"].as_array().unwrap().iter();
+    assert_eq!(
+        Value::from_iter(names.map(|it| it["name"].clone())),
+        json!(["pr-1", "shop"])
+    );
+    for (method, path, body) in [
+        ("GET", lab.to_owned(), Value::Null),
+        ("POST", format!("{lab}/token"), Value::Null),
+        ("DELETE", SHOP.to_owned(), Value::Null),
+        (
+            "POST",
+            format!("{preview}/undelete"),
+            json!({"name": "shop"}),
+        ),
+        ("POST", format!("{TOKENS}/wider"), json!({"role": "admin"})),
+        ("GET", TOKENS.to_owned(), Value::Null),
+    ] {
+        assert_eq!(
+            tess.call(method, &path, &body).status,
+            403,
+            "{method} {path}"
+        );
+    }
+}
+
+#[test]
+fn a_revoked_api_token_takes_its_credentials_along_unless_they_are_kept_by_name() {
+    let broker = start(&[("1.32.0", "with-tokens")]);
+    let admin = broker.log_in("acme");
+    let id = create(&admin, SHOP);
+    let new_token = || broker.with_api_token(&admin, "ci", &json!({"role": "admin"}));
+    let pipeline = new_token();
+    for (client, name) in [
+        (&pipeline, "deploy"),
+        (&pipeline, "monitor"),
+        (&admin, "own"),
+    ] {
+        client
+            .call("PUT", &format!("{SHOP}/credentials/{name}"), &json!({}))
+            .expect(200);
+    }
+    let listed =
+        || admin.call("GET", TOKENS, &Value::Null).expect(200)["tokens"][0]["credentials"].take();
+    let revoke = |query: &str| admin.call("DELETE", &format!("{TOKENS}/ci{query}"), &Value::Null);
+    revoke("?keep=shop/moniter").expect(400);
+    pipeline.call("GET", SHOP, &Value::Null).expect(200);
+    assert_eq!(listed(), json!(["shop/deploy", "shop/monitor"]));
+
+    revoke("?keep=shop/monitor").expect(204);
+    pipeline.call("GET", SHOP, &Value::Null).expect(401);
+    until("the cluster has two credentials", || {
+        (broker
+            .world
+            .state()
+            .cluster(id.as_str().unwrap())
+            .credentials
+            .len()
+            == 2)
+            .then_some(())
+    });
+    // A later token of the same name does not inherit the kept one.
+    new_token();
+    assert_eq!(listed(), json!([]));
+    revoke("").expect(204);
+    for (name, is_valid) in [("deploy", false), ("monitor", true), ("own", true)] {
+        let reply = admin.call("GET", &format!("{SHOP}/credentials/{name}"), &Value::Null);
+        assert_eq!(reply.status == 200, is_valid, "{name}");
+    }
 }

@@ -8,6 +8,7 @@ pub(super) mod attempts;
 pub(super) mod oidc;
 mod recheck;
 mod renewals;
+mod roles;
 mod session_list;
 mod sessions;
 mod shared_grant;
@@ -17,10 +18,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use config::broker::{Account, BrokerConfig};
-use tenant_api::{Membership, Role};
+use tenant_api::Membership;
 
 use self::oidc::Provider;
 pub(crate) use self::renewals::Renewals;
+pub(super) use self::roles::Roles;
 pub(super) use self::sessions::Origin;
 use super::accounts::Accounts;
 use crate::model::clock::{Millis, rfc3339_seconds};
@@ -42,14 +44,10 @@ pub(super) struct User {
     /// For people and the audit log.
     pub(super) name: String,
     pub(super) kind: UserKind,
-    pub(super) accounts: Vec<(Arc<Account>, Role)>,
-    /// A person's groups that some account names.
-    pub(super) groups: Vec<String>,
+    pub(super) accounts: Vec<(Arc<Account>, Arc<Roles>)>,
     /// When the session began or the API token was created; zero if that is unknown.
     pub(super) started: Millis,
     pub(super) expires: Millis,
-    /// An API token's limit to some clusters.
-    clusters: Option<Vec<String>>,
     /// The key of the session or the API token in the store.
     key: String,
 }
@@ -127,25 +125,17 @@ impl Logins {
         Arc::make_mut(&mut self.accounts).recognize_marketplaces(records);
     }
 
-    fn accounts_of(&self, groups: &[String]) -> Vec<(Arc<Account>, Role)> {
-        let is_in = |listed: &[String]| listed.iter().any(|it| groups.contains(it));
-        let mut found = Vec::new();
-        for account in self.accounts.all() {
-            if is_in(&account.admins) {
-                found.push((Arc::clone(account), Role::Admin));
-            } else if is_in(&account.viewers) {
-                found.push((Arc::clone(account), Role::Viewer));
-            }
-        }
-        found
+    fn accounts_of(&self, groups: &[String]) -> Vec<(Arc<Account>, Arc<Roles>)> {
+        let with_roles = |account: &Arc<Account>| {
+            let roles = Roles::of_groups(account, groups)?;
+            Some((Arc::clone(account), Arc::new(roles)))
+        };
+        self.accounts.all().filter_map(with_roles).collect()
     }
 
     /// The groups that some account names. A person can be in thousands of others.
     fn relevant(&self, groups: &[String]) -> Vec<String> {
-        let named = self
-            .accounts
-            .all()
-            .flat_map(|it| it.admins.iter().chain(&it.viewers));
+        let named = self.accounts.all().flat_map(|it| it.groups());
         let provider = self.provider.as_ref();
         let are_addresses = provider.is_some_and(|it| it.config.groups_claim == "email");
         let is_member = |name: &&String| {
@@ -172,26 +162,15 @@ impl User {
     /// The user, as other members of the account see them.
     pub(super) fn label(&self) -> String {
         match self.kind {
-            UserKind::ApiToken => format!("token {}", self.name),
+            UserKind::ApiToken => api_tokens::label(&self.name),
             UserKind::Person | UserKind::Account => self.name.clone(),
         }
     }
 
-    /// Whether a cluster of this name is within an API token's limit. Everybody else may use all clusters of their accounts.
-    pub(super) fn may_use(&self, cluster: &str) -> bool {
-        let covers = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => cluster.starts_with(prefix),
-            None => pattern == cluster,
-        };
-        self.clusters
-            .as_ref()
-            .is_none_or(|it| it.iter().any(covers))
-    }
-
     pub(super) fn session(&self) -> tenant_api::Session {
-        let membership = |(account, role): &(Arc<Account>, Role)| Membership {
+        let membership = |(account, roles): &(Arc<Account>, Arc<Roles>)| Membership {
             name: account.name.clone(),
-            role: (*role).into(),
+            role: roles.highest().into(),
         };
         tenant_api::Session {
             user: self.label(),

@@ -8,6 +8,7 @@ mod api_tokens;
 mod clusters;
 mod credentials;
 mod error;
+mod redaction;
 mod reports;
 mod sessions;
 mod user_tokens;
@@ -123,7 +124,7 @@ pub fn document() -> serde_json::Value {
     #[openapi(
         info(
             title = "Gatehouse tenant API",
-            description = "Orders and manages an account's clusters. Requests for an account are safe to repeat, except that a volume backup or restore that has finished runs again, and that an API token is created and shown only once. The bearer token is that of a session, or an API token. Only an administrator may use an operation whose security requirement has the scope `admin`, and no API token may use one with the scope `login`.",
+            description = "Orders and manages an account's clusters. Requests for an account are safe to repeat, except that a volume backup or restore that has finished runs again, and that an API token is created and shown only once. The bearer token is that of a session, or an API token. Only an administrator may use an operation whose security requirement has the scope `admin`, no member may use one with the scope `viewer`, and no API token may use one with the scope `login`.",
             license(name = "Apache-2.0")
         ),
         components(schemas(tenant_api::Problem, tenant_api::TrafficRange))

@@ -169,6 +169,7 @@ impl Day {
         let script = "gatehouse use acme; kubectl get nodes; gatehouse update acme --set max_data_loss=2h; \
             gatehouse logs acme --host $(kubectl config view --minify | sed -n 's|.*server: https://||p') | grep -c /api/; \
             gatehouse history acme | grep max_data_loss; gatehouse session end --others; \
+            gatehouse api-token create guest --role member; gatehouse api-token revoke guest --yes; \
             gatehouse api-token create day --role viewer | gatehouse login --token-stdin; kubectl get pods; gatehouse logout";
         user.shell(script).succeed().map(drop)
     }

@@ -22,7 +22,7 @@ function top(title, description, action) {
  */
 function createToken(path, refresh) {
   const name = input({ name: "name", ...NAME });
-  const role = select("role", [["viewer", "Viewer: can look, also with kubectl"], ["admin", "Administrator: can create, change and delete clusters"]]);
+  const role = select("role", [["viewer", "Viewer: can look, also with kubectl"], ["admin", "Administrator: can create, change and delete clusters"], ["member", "Member: has only the rights that a cluster grants it"]]);
   const clusters = input({ name: "clusters" });
   const expires = select("expires", [["7d", "7 days"], ["30d", "30 days"], ["90d", "90 days"], ["365d", "A year"]], "90d");
   const submit = async () => {
@@ -57,10 +57,16 @@ function showSecret(name, token) {
 export function tokensPage(account) {
   const path = pathOf("accounts", account.name, "tokens");
   const list = h("div", { class: "panel list" });
-  /** @param {string} name */
-  const revoke = (name) => {
-    const submit = () => call("DELETE", path + pathOf(name)).then(refresh);
-    dialog(`Revoke ${name}`, { body: [h("p", {}, "Whatever uses this token will lose access.")], action: "Revoke", isDestructive: true, submit });
+  /** @param {import("./types").ApiToken} token */
+  const revoke = ({ name, credentials = [] }) => {
+    const boxes = credentials.map((it) => h("input", { type: "checkbox", name: "keep", value: it }));
+    const submit = () => {
+      const keep = boxes.filter((it) => it.checked).map((it) => it.value).join(",");
+      return call("DELETE", `${path}${pathOf(name)}?${new URLSearchParams({ keep })}`).then(refresh);
+    };
+    const effect = h("p", {}, "Whatever uses this token will lose access.", boxes.length > 0 && " The credentials that it has created are revoked too, unless you keep them.");
+    const body = [effect, ...boxes.map((it) => h("label", { class: "row" }, it, `Keep ${it.value}`))];
+    dialog(`Revoke ${name}`, { body, action: "Revoke", isDestructive: true, submit });
   };
   /** @param {import("./types").ApiToken} it */
   const row = (it) => [
@@ -70,7 +76,7 @@ export function tokensPage(account) {
     it.expired ? badge("expired") : moment(it.expires),
     it.last_used === null ? "Never" : moment(it.last_used),
     it.created_by,
-    h("div", { class: "row" }, button("Revoke", () => revoke(it.name), { of: it.name })),
+    h("div", { class: "row" }, button("Revoke", () => revoke(it), { of: it.name })),
   ];
   const refresh = async () => {
     const { tokens } = await call("GET", path);

@@ -108,12 +108,13 @@ export function clusterPage(account, name) {
     const cluster = await call("GET", path);
     if (own !== requests) return;
     // Buttons from earlier renderings hold this object too.
-    context = Object.assign(context ?? {}, { account, path, cluster, refresh: reload });
+    context = Object.assign(context ?? {}, { account: { ...account, role: cluster.role ?? account.role }, path, cluster, refresh: reload });
     render(state, cluster.state, () => [badge(cluster.state)]);
     render(buttons, [cluster.state, cluster.upgrade, cluster.backups.length], () => controls(context));
     render(parts.progress, [cluster.operation, cluster.restorable_until], () => [sections.progress(context)]);
     render(parts.notices, cluster.notices, () => sections.notices(cluster));
     render(parts.overview, { ...cluster, operation: null, nodes: null, applications: null }, () => sections.overview(cluster));
+    if (cluster.role === "member") return;
     render(parts.nodes, cluster.nodes, () => applications.nodes(cluster));
     render(parts.applications, [cluster.applications?.urls, cluster.applications?.ports, isRunning(cluster)], () => (isRunning(cluster) ? applications.addresses(cluster) : []));
     render(parts.workloads, cluster.applications?.unready ?? null, () => applications.workloads(cluster));

@@ -1,6 +1,6 @@
 // The responses of the tenant API that the console reads; see /v1/openapi.json.
 
-export interface Membership { name: string; role: "admin" | "viewer" }
+export interface Membership { name: string; role: "admin" | "viewer" | "member" }
 export interface Session { user: string; accounts: Membership[] }
 
 export interface Schema {
@@ -45,6 +45,7 @@ export interface Clusters { clusters: Summary[]; quota: Usage; used: Usage }
 
 export interface Domain { name: string; problem: string | null; missing_records: { name: string; type: string; value: string }[] }
 export interface Cluster extends Summary {
+  role?: Membership["role"];
   api: string;
   apps: string;
   parameters: Parameters;
@@ -69,7 +70,7 @@ export interface Applications {
 export interface LoggedRequest { time: string; client: string; method: string; host: string; path: string; status: number; reason: string | null; explanation: string | null }
 export interface AccessLog { requests: LoggedRequest[]; partial: boolean; hosts: { host: string; requests: number; client_errors: number; server_errors: number }[] }
 
-export interface ApiToken { name: string; role: string; clusters: string[] | null; created_by: string; expires: string; expired: boolean; last_used: string | null }
+export interface ApiToken { credentials?: string[]; name: string; role: string; clusters: string[] | null; created_by: string; expires: string; expired: boolean; last_used: string | null }
 export interface ListedSession { id: string; current: boolean; started: string | null; address: string | null; user_agent: string | null; expires: string }
 
 export interface RestorePoint { time: string; bytes: number; names: string[]; undo: boolean; superseded: string | null; unreadable: boolean; captured_with: string[] }

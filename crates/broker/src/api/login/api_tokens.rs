@@ -9,13 +9,13 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use config::broker::{MAX_CLUSTER_PATTERNS, check_cluster_pattern};
 use config::error::quoted;
 use config::net::kinds::check_label;
 use config::net::parse_duration;
 use tenant_api::{API_TOKEN_PREFIX, ApiTokenRequest, Role};
 
-use super::{LoginError, Logins, User, UserKind};
-use crate::api::request::check_id;
+use super::{LoginError, Logins, Roles, User, UserKind};
 use crate::model::clock::{self, Millis};
 use crate::model::random;
 use crate::model::record::ApiToken;
@@ -25,7 +25,6 @@ use crate::storage::database::keys;
 
 /// Of one account, including expired ones.
 const MAX_TOKENS: usize = 100;
-const MAX_CLUSTERS: usize = 50;
 const LIFETIMES: RangeInclusive<Duration> =
     Duration::from_mins(10)..=Duration::from_hours(365 * 24);
 const DEFAULT_LIFETIME: Duration = Duration::from_hours(90 * 24);
@@ -79,24 +78,77 @@ pub(in crate::api) async fn create(
     }
 }
 
-pub(in crate::api) async fn revoke(
+pub(in crate::api) async fn find(
     broker: &Broker,
     account: &str,
     name: &str,
+) -> Result<ApiToken, Rejection> {
+    let found = broker
+        .transaction()
+        .get(&keys::api_token(account, name))
+        .await?;
+    found.ok_or_else(|| {
+        Rejection::NotFound(format!(
+            "the account has no API token named {}",
+            quoted(name)
+        ))
+    })
+}
+
+/// Makes a token expire now. It stays listed until [`remove`].
+pub(in crate::api) async fn expire(
+    broker: &Broker,
+    account: &str,
+    token: &ApiToken,
 ) -> Result<(), Rejection> {
-    let key = keys::api_token(account, name);
+    // A broker whose clock is behind must reject it too.
+    let expired = ApiToken {
+        expires: token.created,
+        ..token.clone()
+    };
+    replace(broker, account, token, Some(&expired)).await
+}
+
+pub(in crate::api) async fn remove(
+    broker: &Broker,
+    account: &str,
+    token: &ApiToken,
+) -> Result<(), Rejection> {
+    replace(broker, account, token, None).await
+}
+
+/// Leaves a later token of the same name alone.
+async fn replace(
+    broker: &Broker,
+    account: &str,
+    token: &ApiToken,
+    next: Option<&ApiToken>,
+) -> Result<(), Rejection> {
+    let key = keys::api_token(account, &token.name);
     loop {
         let mut transaction = broker.transaction();
-        if transaction.entry(&key).await?.is_none() {
-            return Err(Rejection::NotFound(format!(
-                "the account has no API token named {}",
-                quoted(name)
-            )));
+        let stored = transaction.get::<ApiToken>(&key).await?;
+        if stored.is_none_or(|it| it.digest != token.digest) {
+            return Ok(());
         }
-        transaction.delete(key.clone());
+        match next {
+            Some(next) => transaction.put(key.clone(), next, None),
+            None => transaction.delete(key.clone()),
+        }
         if transaction.commit().await?.is_some() {
             return Ok(());
         }
+    }
+}
+
+impl User {
+    /// Whether this is an API token that has been revoked since the request began.
+    pub(in crate::api) async fn is_revoked(&self, broker: &Broker) -> Result<bool, Rejection> {
+        if self.kind != UserKind::ApiToken {
+            return Ok(false);
+        }
+        let stored = broker.transaction().get::<ApiToken>(&self.key).await?;
+        Ok(stored.is_none_or(|it| (it.created, it.expires) != (self.started, self.expires)))
     }
 }
 
@@ -136,14 +188,20 @@ impl Logins {
             id: format!("token-{}-{}", token.name, token.created),
             name: token.name,
             kind: UserKind::ApiToken,
-            accounts: vec![(Arc::clone(account), token.role)],
-            groups: Vec::new(),
+            accounts: vec![(
+                Arc::clone(account),
+                Arc::new(Roles::single(token.role, token.clusters)),
+            )],
             started: token.created,
             expires: token.expires,
-            clusters: token.clusters,
             key,
         })
     }
+}
+
+/// The token of this name, as the account's users see it in histories and lists.
+pub(in crate::api) fn label(name: &str) -> String {
+    format!("token {name}")
 }
 
 fn lifetime(given: Option<&str>) -> Result<Duration, Rejection> {
@@ -163,21 +221,13 @@ fn lifetime(given: Option<&str>) -> Result<Duration, Rejection> {
 
 fn check_clusters(patterns: &[String]) -> Result<(), Rejection> {
     let invalid = |reason: String| Rejection::Invalid(format!("clusters: {reason}"));
-    if !(1..=MAX_CLUSTERS).contains(&patterns.len()) {
+    if !(1..=MAX_CLUSTER_PATTERNS).contains(&patterns.len()) {
         return Err(invalid(format!(
-            "list 1 to {MAX_CLUSTERS} names, or leave the field out for all clusters"
+            "list 1 to {MAX_CLUSTER_PATTERNS} names, or leave the field out for all clusters"
         )));
     }
-    for pattern in patterns {
-        let name = pattern.strip_suffix('*').unwrap_or(pattern);
-        if check_id(name).is_err() || name.contains(['*', ',', ' ']) {
-            return Err(invalid(format!(
-                "{} is neither a cluster's name nor a prefix such as pr-*",
-                quoted(pattern)
-            )));
-        }
-    }
-    Ok(())
+    let checked = patterns.iter().try_for_each(|it| check_cluster_pattern(it));
+    checked.map_err(|reason| invalid(reason.to_string()))
 }
 
 fn digest_of(secret: &str) -> String {

@@ -12,7 +12,7 @@ use super::oidc::{self, Identity, Provider};
 use super::recheck::{self, POLL};
 use super::shared_grant::{SessionKey, SharedGrant};
 use super::token::Token;
-use super::{GroupCheck, LoginError, Logins, User, UserKind};
+use super::{GroupCheck, LoginError, Logins, Roles, User, UserKind};
 use crate::model::clock::{self, Millis};
 use crate::shared::Broker;
 use crate::storage::database::{DatabaseError, decode, keys};
@@ -309,25 +309,26 @@ impl Logins {
             Proof::Password(fingerprint) => {
                 let (account, password) = self.accounts.with_password(&session.name)?;
                 (*fingerprint == token.fingerprint(password.as_ref())).then_some(())?;
-                vec![(Arc::clone(account), Role::Admin)]
+                vec![(
+                    Arc::clone(account),
+                    Arc::new(Roles::single(Role::Admin, None)),
+                )]
             }
             Proof::Oidc(person) => {
                 (self.provider.as_ref()?.config.issuer == person.issuer).then_some(())?;
                 self.accounts_of(&person.groups)
             }
         };
-        let (kind, groups) = match &session.proof {
-            Proof::Password(_) => (UserKind::Account, Vec::new()),
-            Proof::Oidc(person) => (UserKind::Person, person.groups.clone()),
+        let kind = match &session.proof {
+            Proof::Password(_) => UserKind::Account,
+            Proof::Oidc(_) => UserKind::Person,
         };
         (!accounts.is_empty()).then(|| User {
             id: token.user.clone(),
             name: session.name.clone(),
             kind,
             accounts,
-            groups,
             started: session.origin.as_ref().map_or(0, |it| it.time),
-            clusters: None,
             expires: session.expires,
             key: token.key(),
         })

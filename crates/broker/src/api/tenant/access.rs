@@ -12,22 +12,27 @@ use tenant_api::Role;
 use utoipa::IntoParams;
 
 use super::error::Error;
-use crate::api::login::{User, UserKind};
+use crate::api::login::{Roles, User, UserKind};
 use crate::api::request::check_id;
 use crate::model::record::{Cluster, Phase};
 use crate::model::rejection::Rejection;
 use crate::storage::database::Transaction;
 use crate::transactions::bindings::Address;
 
-/// A request by an administrator or a viewer of the account in its path.
+/// A request by a user with any role in the account in its path.
 pub(super) struct Member {
     pub(super) user: Arc<User>,
     pub(super) account: Arc<Account>,
+    pub(super) roles: Arc<Roles>,
+    /// The role for the cluster in the path, or the highest if the path has none.
     pub(super) role: Role,
     /// The cluster's name, and that of its domain or credential, or of the account's API token. Empty if the path has none.
     pub(super) name: String,
     pub(super) item: String,
 }
+
+/// A request by one of its viewers or administrators.
+pub(super) struct Viewer(pub(super) Member);
 
 /// A request by one of its administrators.
 pub(super) struct Admin(pub(super) Member);
@@ -35,7 +40,7 @@ pub(super) struct Admin(pub(super) Member);
 /// A request by a user with a session. An API token must not extend its own life or rights, or see who else has access.
 pub(super) struct LoggedIn(pub(super) Arc<User>);
 
-/// A request by an administrator with a session.
+/// A request by an administrator of all clusters, with a session.
 pub(super) struct LoggedInAdmin(pub(super) Member);
 
 #[derive(Deserialize, IntoParams)]
@@ -61,7 +66,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Member {
         let Path(path) = path.map_err(|error| Rejection::Invalid(error.body_text()))?;
         let user = user_of(parts);
         let found = user.accounts.iter().find(|it| it.0.name == path.account);
-        let (account, role) = found.ok_or_else(|| {
+        let (account, roles) = found.ok_or_else(|| {
             Rejection::NotFound(format!(
                 "you have no account named {}",
                 quoted(&path.account)
@@ -73,15 +78,16 @@ impl<S: Send + Sync> FromRequestParts<S> for Member {
         {
             check_id(name)?;
         }
-        let member = Self {
+        let mut member = Self {
             user: Arc::clone(user),
             account: Arc::clone(account),
-            role: *role,
+            roles: Arc::clone(roles),
+            role: roles.highest(),
             name: path.name,
             item: path.item,
         };
         if !member.name.is_empty() {
-            member.check_scope(&member.name)?;
+            member.role = member.require(Role::Member, &member.name)?;
         }
         Ok(member)
     }
@@ -92,18 +98,17 @@ impl<S: Send + Sync> FromRequestParts<S> for Admin {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
         let member = Member::from_request_parts(parts, state).await?;
-        if member.role != Role::Admin {
-            let subject = if member.user.kind == UserKind::ApiToken {
-                "this API token is"
-            } else {
-                "you are"
-            };
-            let description = format!(
-                "{subject} a viewer of the account {}: ask one of its administrators",
-                member.account.name
-            );
-            return Err(Error::new(StatusCode::FORBIDDEN, description));
-        }
+        member.check_role(member.role, Role::Admin)?;
+        Ok(Self(member))
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Viewer {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
+        let member = Member::from_request_parts(parts, state).await?;
+        member.check_role(member.role, Role::Viewer)?;
         Ok(Self(member))
     }
 }
@@ -127,6 +132,10 @@ impl<S: Send + Sync> FromRequestParts<S> for LoggedInAdmin {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
         let Admin(member) = Admin::from_request_parts(parts, state).await?;
         LoggedIn::from_request_parts(parts, state).await?;
+        if !member.roles.administers_all() {
+            let description = "you administer only some of the account's clusters, and cannot manage API tokens: ask an administrator of all clusters";
+            return Err(Error::new(StatusCode::FORBIDDEN, description));
+        }
         Ok(Self(member))
     }
 }
@@ -139,14 +148,43 @@ fn user_of(parts: &Parts) -> &Arc<User> {
 }
 
 impl Member {
-    /// Refuses a cluster that an API token may not use, whether or not it exists.
-    pub(super) fn check_scope(&self, cluster: &str) -> Result<(), Error> {
-        if self.user.may_use(cluster) {
+    /// The user's role for a cluster, whether or not that exists. It must be at least `needed`.
+    pub(super) fn require(&self, needed: Role, cluster: &str) -> Result<Role, Error> {
+        let Some(role) = self.roles.for_cluster(cluster) else {
+            let (subject, advice) = match self.user.kind {
+                UserKind::ApiToken => ("this API token is", "an administrator for another token"),
+                UserKind::Person | UserKind::Account => ("your groups are", "the operator"),
+            };
+            let description = format!(
+                "{subject} limited to other clusters than {}: ask {advice}",
+                quoted(cluster)
+            );
+            return Err(Error::new(StatusCode::FORBIDDEN, description));
+        };
+        self.check_role(role, needed).map(|()| role)
+    }
+
+    fn check_role(&self, role: Role, needed: Role) -> Result<(), Error> {
+        if role >= needed {
             return Ok(());
         }
+        let subject = match self.user.kind {
+            UserKind::ApiToken => "this API token is",
+            UserKind::Person | UserKind::Account => "you are",
+        };
+        let scope = if role == self.roles.highest() {
+            "the account"
+        } else {
+            "this cluster in the account"
+        };
+        let role = if role == Role::Member {
+            "member"
+        } else {
+            "viewer"
+        };
         let description = format!(
-            "this API token is limited to other clusters than {}: ask an administrator for another token",
-            quoted(cluster)
+            "{subject} a {role} of {scope} {}: ask one of its administrators",
+            self.account.name
         );
         Err(Error::new(StatusCode::FORBIDDEN, description))
     }

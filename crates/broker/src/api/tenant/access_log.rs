@@ -13,7 +13,7 @@ use tenant_api::{AccessLog, Role};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::access::{ClusterPath, Member};
+use super::access::{ClusterPath, Viewer};
 use super::error::Error;
 use super::{Api, reports};
 use crate::decisions::access_log;
@@ -50,11 +50,11 @@ pub(super) struct Filter {
 ///
 /// Each router keeps a cluster's most recent requests in memory, and its errors apart from the others. To follow the log, repeat
 /// the request each second with the `cursor` of the last response.
-#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/logs", tag = "clusters", params(ClusterPath, Filter),
+#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/logs", tag = "clusters", params(ClusterPath, Filter), security(("session" = ["viewer"])),
     responses((status = 200, body = AccessLog), Error))]
 pub(super) async fn get_access_log(
     State(api): State<Arc<Api>>,
-    member: Member,
+    Viewer(member): Viewer,
     filter: Result<Query<Filter>, QueryRejection>,
 ) -> Result<Json<AccessLog>, Error> {
     let Query(filter) = filter.map_err(|it| Rejection::Invalid(it.body_text()))?;

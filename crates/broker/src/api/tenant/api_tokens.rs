@@ -1,19 +1,57 @@
 //! `/v1/accounts/ACCOUNT/tokens`.
+//!
+//! A revocation makes the token expire, then revokes its credentials, and removes the token last. So a token that is no longer
+//! listed has no credential left but those kept by name, and an interrupted revocation can be repeated.
 
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use config::error::quoted;
+use serde::Deserialize;
 use tenant_api::{ApiTokenRequest, ApiTokens, NewApiToken};
 
 use super::Api;
 use super::access::LoggedInAdmin;
 use super::error::{Body, Error};
 use crate::api::login::api_tokens;
+use crate::decisions::user_tokens;
 use crate::model::clock::{self, rfc3339_seconds};
-use crate::model::record::ApiToken;
+use crate::model::record::{ApiToken, Binding, OperationKind};
+use crate::model::rejection::Rejection;
 use crate::storage::database::keys;
+use crate::storage::view;
+use crate::transactions::bindings::{self, Address};
+
+/// A binding that is not being revoked, with the tenant's name for its cluster.
+struct Issued {
+    cluster: String,
+    binding: Binding,
+}
+
+impl Issued {
+    /// An earlier token may have had the same name.
+    fn is_by(&self, token: &ApiToken) -> bool {
+        self.binding.created_by == Some(api_tokens::label(&token.name))
+            && self.binding.operation.started >= token.created
+    }
+
+    /// `CLUSTER/NAME`, unless it is only a token for kubectl.
+    fn name(&self) -> Option<String> {
+        (!user_tokens::is_users(&self.binding))
+            .then(|| format!("{}/{}", self.cluster, self.binding.id))
+    }
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Revocation {
+    /// The token's credentials that stay valid, as `CLUSTER/NAME`, separated by commas. Default: none
+    #[serde(default)]
+    keep: String,
+}
 
 /// Lists an account's API tokens
 #[utoipa::path(get, path = "/v1/accounts/{account}/tokens", tag = "tokens", security(("session" = ["admin", "login"])),
@@ -25,8 +63,9 @@ pub(super) async fn list_api_tokens(
 ) -> Result<Json<ApiTokens>, Error> {
     let prefix = keys::api_token(&member.account.name, "");
     let all: Vec<ApiToken> = api.broker.transaction().all(&prefix).await?;
+    let issued = api.issued(&member.account.name).await?;
     Ok(Json(ApiTokens {
-        tokens: all.into_iter().map(report).collect(),
+        tokens: all.into_iter().map(|it| report(it, &issued)).collect(),
     }))
 }
 
@@ -50,27 +89,92 @@ pub(super) async fn create_api_token(
     )
     .await?;
     Ok(Json(NewApiToken {
-        details: report(stored),
+        details: report(stored, &[]),
         token,
     }))
 }
 
 /// Revokes an API token
 ///
-/// The tokens for kubectl that it has fetched work for up to ten more minutes, and the credentials that it has created stay.
+/// Its kubectl loses access within a minute. The credentials that it has created are revoked too, as soon as their cluster responds.
 #[utoipa::path(delete, path = "/v1/accounts/{account}/tokens/{token}", tag = "tokens", security(("session" = ["admin", "login"])),
-    params(("account" = String, Path, description = "The account's name", example = "acme"), ("token" = String, Path, description = "The token's name", example = "pipeline")),
+    params(("account" = String, Path, description = "The account's name", example = "acme"), ("token" = String, Path, description = "The token's name", example = "pipeline"), Revocation),
     responses((status = 204, description = "The token no longer works"), Error))]
 pub(super) async fn revoke_api_token(
     State(api): State<Arc<Api>>,
     LoggedInAdmin(member): LoggedInAdmin,
+    query: Result<Query<Revocation>, QueryRejection>,
 ) -> Result<StatusCode, Error> {
-    api_tokens::revoke(&api.broker, &member.account.name, &member.item).await?;
+    let Query(Revocation { keep }) = query.map_err(|it| Rejection::Invalid(it.body_text()))?;
+    let keep = Vec::from_iter(keep.split_terminator(',').map(str::to_owned));
+    let (broker, account) = (&api.broker, member.account.name.as_str());
+    let token = api_tokens::find(broker, account, &member.item).await?;
+    if !keep.is_empty() {
+        let own = credentials_of(&token, &api.issued(account).await?);
+        if let Some(unknown) = keep.iter().find(|it| !own.contains(it)) {
+            let reason = format!(
+                "the API token {} has created no credential {}, so nothing was revoked: write CLUSTER/NAME as in the list of API tokens",
+                token.name,
+                quoted(unknown)
+            );
+            return Err(Rejection::Invalid(reason).into());
+        }
+    }
+    api_tokens::expire(broker, account, &token).await?;
+    for issued in api.issued(account).await? {
+        if !issued.is_by(&token) || issued.name().is_some_and(|it| keep.contains(&it)) {
+            continue;
+        }
+        let address = Address {
+            account,
+            instance_id: &issued.cluster,
+            binding_id: &issued.binding.id,
+        };
+        match bindings::unbind(broker, &address).await {
+            Ok(_) | Err(Rejection::Gone(_)) => {}
+            Err(rejection) => return Err(rejection.into()),
+        }
+    }
+    api_tokens::remove(broker, account, &token).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn report(token: ApiToken) -> tenant_api::ApiToken {
+impl Api {
+    /// The bindings of all of an account's clusters.
+    async fn issued(&self, account: &str) -> Result<Vec<Issued>, Error> {
+        let view = &self.broker.view;
+        if !view::wait_until(|| view.is_following()).await {
+            return Err(Rejection::Unavailable.into());
+        }
+        let mut issued = Vec::new();
+        for cluster in view.clusters_where(|it| it.account == account) {
+            let all: Vec<Binding> = self
+                .broker
+                .transaction()
+                .all(&keys::binding(&cluster.name, ""))
+                .await?;
+            let valid = all
+                .into_iter()
+                .filter(|it| it.operation.kind == OperationKind::Bind);
+            issued.extend(valid.map(|binding| Issued {
+                cluster: cluster.instance_id.clone(),
+                binding,
+            }));
+        }
+        Ok(issued)
+    }
+}
+
+fn credentials_of(token: &ApiToken, issued: &[Issued]) -> Vec<String> {
+    let own = issued.iter().filter(|it| it.is_by(token));
+    let mut names = Vec::from_iter(own.filter_map(Issued::name));
+    names.sort_unstable();
+    names
+}
+
+fn report(token: ApiToken, issued: &[Issued]) -> tenant_api::ApiToken {
     tenant_api::ApiToken {
+        credentials: credentials_of(&token, issued),
         name: token.name,
         role: token.role.into(),
         clusters: token.clusters,

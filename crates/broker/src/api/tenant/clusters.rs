@@ -11,12 +11,12 @@ use config::net::kinds::check_label;
 use serde::Deserialize;
 use serde_json::json;
 use tenant_api::{
-    Cluster, Clusters, Plans, Traffic, TrafficRange, Undelete, Update, Usage, Volumes,
+    Cluster, Clusters, Plans, Role, Traffic, TrafficRange, Undelete, Update, Usage, Volumes,
 };
 
-use super::access::{Admin, ClusterPath, Member};
+use super::access::{Admin, ClusterPath, Member, Viewer};
 use super::error::{Body, Error};
-use super::{Api, reports};
+use super::{Api, redaction, reports};
 use crate::api::instances::read_restore_points;
 use crate::decisions::health;
 use crate::decisions::orders::{Change, Order};
@@ -62,15 +62,17 @@ pub(super) async fn list_clusters(
         used.clusters += usize::from(hosts > 0);
         used.hosts += hosts;
     }
-    all.retain(|it| {
-        it.account == *account && it.usage().is_some() && member.user.may_use(&it.instance_id)
-    });
+    all.retain(|it| it.account == *account && it.usage().is_some());
     all.sort_unstable_by(|a, b| a.instance_id.cmp(&b.instance_id));
     let (at, quota) = (broker.view.situation(), broker.config.quota_of(tenant));
     Ok(Json(Clusters {
         clusters: all
             .iter()
-            .map(|it| reports::summary(it, broker.view.awaited(it), &broker.plans, &at))
+            .filter_map(|it| {
+                let role = member.roles.for_cluster(&it.instance_id)?;
+                let summary = reports::summary(it, broker.view.awaited(it), &broker.plans, &at);
+                Some(redaction::summary(summary, role))
+            })
             .collect(),
         quota: Usage {
             clusters: quota.clusters,
@@ -91,7 +93,7 @@ pub(super) async fn get_cluster(State(api): State<Arc<Api>>, member: Member) -> 
     if cluster.phase == Phase::Running && !cluster.operation.is_in_progress() {
         instances::refresh_for_reader(transaction, &cluster).await;
     }
-    api.reply(&cluster)
+    api.reply(&member, &cluster)
 }
 
 /// Orders a cluster
@@ -128,7 +130,7 @@ pub(super) async fn create_cluster(
             );
             Err(Rejection::Conflict(reason).into())
         }
-        result => api.reply(&result?),
+        result => api.reply(&member, &result?),
     }
 }
 
@@ -159,7 +161,10 @@ pub(super) async fn update_cluster(
 pub(super) async fn cancel_update(State(api): State<Arc<Api>>, Admin(member): Admin) -> Reply {
     member.live_cluster(&mut api.broker.transaction()).await?;
     let user = member.user.label();
-    api.reply(&instances::cancel(&api.broker, &member.account.name, &member.name, &user).await?)
+    api.reply(
+        &member,
+        &instances::cancel(&api.broker, &member.account.name, &member.name, &user).await?,
+    )
 }
 
 /// Deletes a cluster
@@ -174,8 +179,11 @@ pub(super) async fn delete_cluster(State(api): State<Arc<Api>>, Admin(member): A
     )
     .await
     {
-        Err(Rejection::Gone(_)) => api.reply(&member.cluster(&mut api.broker.transaction()).await?),
-        result => api.reply(&result?),
+        Err(Rejection::Gone(_)) => api.reply(
+            &member,
+            &member.cluster(&mut api.broker.transaction()).await?,
+        ),
+        result => api.reply(&member, &result?),
     }
 }
 
@@ -189,7 +197,7 @@ pub(super) async fn undelete_cluster(
 ) -> Reply {
     if let Some(name) = &body.name {
         check_name(name)?;
-        member.check_scope(name)?;
+        member.require(Role::Admin, name)?;
     }
     let (name, mut transaction) = (
         body.name.unwrap_or_else(|| member.name.clone()),
@@ -222,7 +230,7 @@ pub(super) async fn undelete_cluster(
             let reason = format!("the cluster {} exists and is not deleted", quoted(&name));
             Err(Rejection::Conflict(reason).into())
         }
-        result => api.reply(&result?),
+        result => api.reply(&member, &result?),
     }
 }
 
@@ -263,11 +271,11 @@ pub(super) async fn remove_domain(State(api): State<Arc<Api>>, Admin(member): Ad
 }
 
 /// Lists a cluster's volumes and their restore points
-#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/volumes", tag = "volumes", params(ClusterPath),
+#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/volumes", tag = "volumes", params(ClusterPath), security(("session" = ["viewer"])),
     responses((status = 200, body = Volumes), Error))]
 pub(super) async fn list_volumes(
     State(api): State<Arc<Api>>,
-    member: Member,
+    Viewer(member): Viewer,
 ) -> Result<Json<Volumes>, Error> {
     let mut transaction = api.broker.transaction();
     let cluster = member.cluster(&mut transaction).await?;
@@ -290,11 +298,11 @@ pub(super) struct TrafficQuery {
 }
 
 /// Reads a cluster's requests, errors and latency
-#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/traffic", tag = "clusters", params(ClusterPath, TrafficQuery),
+#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/traffic", tag = "clusters", params(ClusterPath, TrafficQuery), security(("session" = ["viewer"])),
     responses((status = 200, body = Traffic), Error))]
 pub(super) async fn get_traffic(
     State(api): State<Arc<Api>>,
-    member: Member,
+    Viewer(member): Viewer,
     query: Result<Query<TrafficQuery>, QueryRejection>,
 ) -> Result<Json<Traffic>, Error> {
     let range = query
@@ -309,18 +317,20 @@ pub(super) async fn get_traffic(
 }
 
 impl Api {
-    fn reply(&self, cluster: &record::Cluster) -> Reply {
-        Ok(Json(reports::cluster(
+    fn reply(&self, member: &Member, cluster: &record::Cluster) -> Reply {
+        let report = reports::cluster(
             cluster,
             self.broker.view.awaited(cluster),
             &self.broker.plans,
             &self.broker.view.situation(),
-        )))
+        );
+        Ok(Json(redaction::cluster(report, member.role)))
     }
 
     async fn update(&self, member: &Member, change: impl Fn(&record::Cluster) -> Change) -> Reply {
         member.live_cluster(&mut self.broker.transaction()).await?;
         self.reply(
+            member,
             &instances::update(
                 &self.broker,
                 &member.account.name,

@@ -11,10 +11,11 @@ use config::net::kinds::check_label;
 use serde_json::json;
 use tenant_api::{CredentialRequest, Credentials, Kubeconfig};
 
-use super::access::{Admin, ClusterPath, Member};
+use super::access::{Admin, ClusterPath, Member, Viewer};
 use super::error::{Body, Error};
 use super::{Api, reports};
 use crate::api::bindings::decrypt;
+use crate::api::login::LoginError;
 use crate::api::response::describe;
 use crate::decisions::user_tokens;
 use crate::model::clock;
@@ -28,11 +29,11 @@ use crate::transactions::bindings::{self, Wanted};
 const WAIT: Duration = Duration::from_secs(20);
 
 /// Lists a cluster's credentials
-#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/credentials", tag = "credentials", params(ClusterPath),
+#[utoipa::path(get, path = "/v1/accounts/{account}/clusters/{name}/credentials", tag = "credentials", params(ClusterPath), security(("session" = ["viewer"])),
     responses((status = 200, body = Credentials), Error))]
 pub(super) async fn list_credentials(
     State(api): State<Arc<Api>>,
-    member: Member,
+    Viewer(member): Viewer,
 ) -> Result<Json<Credentials>, Error> {
     let (all, now) = (api.bindings(&member).await?, clock::now());
     let named = all.iter().filter(|it| !user_tokens::is_users(it));
@@ -43,7 +44,7 @@ pub(super) async fn list_credentials(
 
 /// Creates a credential
 ///
-/// It belongs to the account, and works until it expires or is revoked, even if its creator is removed.
+/// It works until it expires or is revoked. One that an API token creates is revoked with that token.
 #[utoipa::path(put, path = "/v1/accounts/{account}/clusters/{name}/credentials/{credential}", tag = "credentials", security(("session" = ["admin"])),
     params(ClusterPath, ("credential" = String, Path, description = "The credential's name", example = "ci")),
     request_body = CredentialRequest, responses((status = 200, body = Kubeconfig), Error))]
@@ -56,7 +57,16 @@ pub(super) async fn create_credential(
     let given = json!(request).as_object().cloned().unwrap_or_default();
     let access = Access::parse(&given, api.broker.plans.service.binding_lifetime)?;
     member.live_cluster(&mut api.broker.transaction()).await?;
+    let began = clock::now();
     let issued = api.issue(&member, &member.item, access).await;
+    // The revocation of the token may have listed its credentials before this one was stored.
+    if member.user.is_revoked(&api.broker).await? {
+        let own = api.named(&member).await?;
+        if own.created_by == Some(member.user.label()) && own.operation.started >= began {
+            api.revoke(&member).await?;
+        }
+        return Err(LoginError::NoApiToken.into());
+    }
     let has_failed =
         |it: &Binding| it.encrypted.is_none() && it.operation.state == OperationState::Failed;
     // A binding that failed still occupies the credential's name. Delete it, so that a corrected request can use that name.

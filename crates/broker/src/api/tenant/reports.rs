@@ -166,6 +166,7 @@ pub(super) fn cluster(
         undelete_seconds: at.config.backups.undelete_within.as_secs(),
         applications: health
             .and_then(|it| it.applications.as_ref().map(applications::with_commands)),
+        role: None,
     }
 }
 

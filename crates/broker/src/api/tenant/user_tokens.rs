@@ -2,14 +2,16 @@
 //!
 //! The broker signs a token itself, and contacts no host for it. Only a cluster that cannot verify one gets a binding instead.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::Json;
 use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::cluster::broker_login::{ADMINS, ISSUER, VIEWERS};
+use config::cluster::broker_login::{ADMINS, ISSUER, MEMBERS, VIEWERS};
 use serde::Serialize;
 use tenant_api::{Role, Token};
 
@@ -17,11 +19,16 @@ use super::access::{ClusterPath, Member};
 use super::error::Error;
 use super::{Api, StoreUnchanged, reports};
 use crate::api::bindings::decrypt;
+use crate::api::login::UserKind;
 use crate::decisions::user_tokens;
 use crate::model::clock::{self, Millis};
 use crate::model::record::{Cluster, Phase, TOKEN_LIFETIME};
 use crate::model::rejection::Rejection;
 use crate::transactions::bindings;
+
+/// The lifetime of what an API token fetches. An API server caches an authentication for 10 seconds more, so a revocation takes
+/// effect within a minute.
+const PIPELINE_LIFETIME: Duration = Duration::from_secs(45);
 
 /// The claims of a signed token. Times are in Unix seconds.
 #[derive(Serialize)]
@@ -38,7 +45,8 @@ struct Claims<'a> {
 
 /// Issues a short-lived token for kubectl
 ///
-/// It lasts up to ten minutes, and has the role `cluster-admin` for an administrator and `view` for a viewer.
+/// It lasts up to ten minutes, or 45 seconds for an API token. It has the role `cluster-admin` for an administrator, `view` for a
+/// viewer, and none for a member.
 #[utoipa::path(post, path = "/v1/accounts/{account}/clusters/{name}/token", tag = "credentials", params(ClusterPath),
     responses((status = 200, body = Token), Error))]
 pub(super) async fn issue_token(
@@ -56,12 +64,15 @@ fn claims<'a>(member: &'a Member, cluster: &'a str, now: Millis) -> Claims<'a> {
     let role = match member.role {
         Role::Admin => ADMINS,
         Role::Viewer => VIEWERS,
+        Role::Member => MEMBERS,
+    };
+    let lifetime = match member.user.kind {
+        UserKind::ApiToken => PIPELINE_LIFETIME,
+        UserKind::Person | UserKind::Account => TOKEN_LIFETIME,
     };
     // A tenant is root in its cluster, and must not learn the person's groups in other accounts.
-    let account = &member.account;
-    let is_of_account = |it: &&String| account.admins.contains(it) || account.viewers.contains(it);
-    let groups = member.user.groups.iter().filter(is_of_account);
-    let mut groups = Vec::from_iter(groups.map(|it| format!("group:{it}")));
+    let groups = BTreeSet::from_iter(member.roles.groups_for(&member.name));
+    let mut groups = Vec::from_iter(groups.iter().map(|it| format!("group:{it}")));
     groups.push(role.to_owned());
     Claims {
         iss: ISSUER,
@@ -70,7 +81,7 @@ fn claims<'a>(member: &'a Member, cluster: &'a str, now: Millis) -> Claims<'a> {
         uid: &member.user.id,
         groups,
         iat: now / 1000,
-        exp: clock::after(now, TOKEN_LIFETIME).min(member.user.expires) / 1000,
+        exp: clock::after(now, lifetime).min(member.user.expires) / 1000,
     }
 }
 
@@ -116,6 +127,13 @@ impl Api {
         let role = match member.role {
             Role::Admin => "cluster-admin",
             Role::Viewer => "view",
+            Role::Member => {
+                let reason = format!(
+                    "the cluster {} cannot identify members: wait until it is running, or ask an administrator to upgrade it",
+                    member.name
+                );
+                return Err(Rejection::Conflict(reason).into());
+            }
         };
         let all = self.bindings(member).await?;
         let now = clock::now();

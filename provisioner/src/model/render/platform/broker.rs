@@ -216,6 +216,8 @@ fn config(platform: &Platform, host: &Host) -> Value {
         locked: true,
         admins: Vec::new(),
         viewers: Vec::new(),
+        members: Vec::new(),
+        clusters: Vec::new(),
     });
     let accounts = spec.accounts.iter().cloned().chain(former).map(|it| {
         let file = if it.locked { LOCKED } else { &it.name };
@@ -226,10 +228,17 @@ fn config(platform: &Platform, host: &Host) -> Value {
         if let Some(marketplace) = it.marketplace {
             account["marketplace"] = json!(marketplace);
         }
-        for (field, groups) in [("admins", &it.admins), ("viewers", &it.viewers)] {
+        for (field, groups) in [
+            ("admins", &it.admins),
+            ("viewers", &it.viewers),
+            ("members", &it.members),
+        ] {
             if !groups.is_empty() {
                 account[field] = json!(groups);
             }
+        }
+        if !it.clusters.is_empty() {
+            account["clusters"] = Value::from_iter(it.clusters);
         }
         account
     });
