@@ -2,6 +2,7 @@
 
 mod downloads;
 mod image;
+mod ingress;
 mod lock;
 mod newest;
 #[cfg(test)]
@@ -56,7 +57,8 @@ pub(crate) fn fetch(
     let folder = downloads.room()?;
     own_programs(own, lock.architecture, folder.path())?;
     if let Order::Newest(kubernetes) = order {
-        let versions = runtime.block_on(choose(downloads, lock, kubernetes))?;
+        let mut versions = runtime.block_on(choose(downloads, lock, kubernetes))?;
+        output::warn(&runtime.block_on(ingress::fall_back(downloads, lock, &mut versions))?);
         let version = |name| versions.get(name).map(String::as_str);
         if let Some(reason) = gateway_mismatch(version("traefik"), version("gateway-api")) {
             bail!(reason);

@@ -77,7 +77,7 @@ pub(super) async fn abandoned_series(
     warnings
 }
 
-async fn exists(
+pub(super) async fn exists(
     downloads: &Downloads,
     name: &str,
     version: Version,

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use agent::sha256;
 use anyhow::Context as _;
 pub(crate) use checked::Checked;
-pub(crate) use create::{Created, check_output, create, header, recreate};
+pub(crate) use create::{Created, check_output, create, header, recreate, template_fault};
 pub(crate) use linkage::Linkage;
 pub(crate) use manifest::{Item, MANIFEST, check_word};
 pub(crate) use place::ItemReader;

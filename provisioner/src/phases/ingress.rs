@@ -15,7 +15,7 @@ use crate::host::site::Site;
 use crate::model::kube;
 pub(crate) use crate::model::plan::action::IngressChange as Change;
 use crate::model::plan::{Action, ClusterPart, Step, View};
-use crate::model::render::ingress::{CLASS, LABEL, NAME, controller, name};
+use crate::model::render::ingress::{CANARY_HOST, CLASS, LABEL, NAME, controller, name};
 use crate::model::stack::ingress::{ALL, image};
 use crate::model::state::addons::{current, ingress_service};
 
@@ -152,6 +152,9 @@ fn asked(ingresses: &[kube::Ingress]) -> BTreeSet<(String, String)> {
         }
         for rule in &ingress.spec.rules {
             let host = rule.host.as_deref().unwrap_or("any.invalid");
+            if host == CANARY_HOST {
+                continue;
+            }
             let host = host.replacen('*', "any", 1);
             for path in &rule.http.paths {
                 let path = path.path.as_deref().unwrap_or("/");

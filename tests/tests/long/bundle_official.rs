@@ -256,11 +256,10 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
         let reference = format!("docker.io/nginx/nginx-ingress:{version}");
         scene.makers.push(&reference, &image).unwrap();
     };
-    publish("5.5.5", TEMPLATE);
-    publish(
-        "5.6.0",
-        &TEMPLATE.replace(" Host $host;", " Host {{$vhost}};"),
-    );
+    let unusable = TEMPLATE.replace(" Host $host;", " Host {{$vhost}};");
+    let conditional = " Host {{if $vhost}}{{$vhost}}{{else}}$host{{end}};";
+    publish("5.8.2", &TEMPLATE.replace(" Host $host;", conditional));
+    publish("5.9.0", &unusable);
     let output = scene.create(&files, "default.tar");
     well(&output);
     assert!(
@@ -274,14 +273,14 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
         output.stdout
     );
     for warning in [
-        "nginx-ingress 5.5.5 (5.5.4 has run)",
-        "gets no more patches, because 5.6.0 is released",
+        "nginx-ingress 5.8.2 (5.5.4 has run)",
+        "gets no more patches, because 5.9.0 is released",
     ] {
         assert!(output.stderr.contains(warning), "{}", output.stderr);
     }
     for (choice, reason) in [
         (
-            "--with=nginx-ingress=5.6",
+            "--with=nginx-ingress=5.9",
             "has `proxy_set_header Host {{$vhost}}`",
         ),
         ("--with=traefik=3.8.0", "needs the Gateway API 1.6.1"),
@@ -289,6 +288,23 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
         let output = scene.create_with(&[choice], &files, "rejected.tar");
         assert!(output.stderr.contains(reason), "{}", output.stderr);
         assert!(!scene.at("rejected.tar").exists());
+    }
+
+    for version in ["5.8.1", "5.8.2"] {
+        publish(version, &unusable);
+    }
+    for version in ["5.7.0", "5.7.1"] {
+        publish(version, TEMPLATE);
+    }
+    fs::remove_dir_all(scene.at("downloads")).unwrap();
+    let output = scene.create(&files, "older.tar");
+    well(&output);
+    for warning in [
+        "nginx-ingress 5.8.2 cannot be used",
+        "nginx-ingress 5.7.1 lacks NGINX's security fixes of November",
+        "goes back from 5.8.2",
+    ] {
+        assert!(output.stderr.contains(warning), "{}", output.stderr);
     }
 }
 

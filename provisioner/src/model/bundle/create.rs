@@ -104,12 +104,17 @@ fn inexact_template(source: &Source) -> Option<String> {
     if name != ingress::image(IngressController::F5) {
         return None;
     }
-    // An image without a template is still packed, for clusters with another controller. A plan that needs it names it.
-    let text = layers::text(File::open(&source.path).ok()?, template::FILE).ok()?;
-    let error = template::check(&text).err()?;
+    let error = template_fault(&source.path)?;
     Some(format!(
-        "{name} of version {version}: {error}. Use F5's own image, in the version of nginx-ingress that `provisioner bundle list` shows"
+        "{name} of version {version}: {error}. Use F5's own image, in another version; `--with nginx-ingress=default` downloads the newest that can be used"
     ))
+}
+
+/// Why the template in this image of F5's controller cannot be patched exactly.
+pub(crate) fn template_fault(image: &Path) -> Option<String> {
+    // An image without a template is still packed, for clusters with another controller. A plan that needs it names it.
+    let text = layers::text(File::open(image).ok()?, template::FILE).ok()?;
+    template::check(&text).err()
 }
 
 /// Images that the hosts of these binaries cannot run, such as those that `docker save` writes on an Arm laptop.

@@ -62,20 +62,14 @@ pub(crate) enum Inclusion {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Fault {
     from: Option<Version>,
-    before: Version,
+    /// The first version without it. `None`: no fix is released.
+    before: Option<Version>,
     /// No cluster is installed from it.
     #[serde(default)]
     pub is_rejected: bool,
     /// It can break a cluster, so a plan warns too.
     #[serde(default)]
     pub is_disruptive: bool,
-    /// No version without it has run, so the default may have it.
-    #[serde(default)]
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "only the check of the defaults reads it")
-    )]
-    has_no_tested_fix: bool,
     reason: String,
     advice: String,
 }
@@ -172,7 +166,9 @@ impl Component {
         let Some(found) = numbers(version) else {
             return Vec::new();
         };
-        let applies = |it: &&Fault| it.from.is_none_or(|from| from <= found) && found < it.before;
+        let applies = |it: &&Fault| {
+            it.from.is_none_or(|from| from <= found) && it.before.is_none_or(|fixed| found < fixed)
+        };
         let describe = |it: &Fault| format!("{} {version} {}: {}", self.name, it.reason, it.advice);
         self.faults
             .iter()
@@ -286,9 +282,10 @@ mod tests {
 
     #[test]
     fn the_minor_version_of_every_default_that_a_bundle_gets_unasked_has_run() {
-        // pause is a few lines that sleep, and exists only as an image.
+        // pause is a few lines that sleep, and exists only as an image. Only F5's newest minor version gets security fixes.
         let unasked = all().iter().filter(|it| {
-            it.download != Inclusion::OnRequest && !["pause", "example"].contains(&&*it.name)
+            it.download != Inclusion::OnRequest
+                && !["pause", "example", "nginx-ingress"].contains(&&*it.name)
         });
         assert_eq!(
             Vec::from_iter(unasked.filter_map(|it| {
@@ -324,14 +321,14 @@ mod tests {
     }
 
     #[test]
-    fn no_default_has_a_known_fault_and_every_date_is_one() {
+    fn no_default_has_a_fault_whose_fix_is_released_and_every_date_is_one() {
         for component in all() {
             for minor in [32, 34, 37] {
                 assert!(
                     component
                         .faults(component.default_for(minor))
                         .iter()
-                        .all(|it| it.0.has_no_tested_fix),
+                        .all(|it| it.0.before.is_none()),
                     "{}",
                     component.name
                 );

@@ -13,7 +13,7 @@ pub use agent::ingress_guard::CLASS;
 use agent::sha256;
 use config::cluster::{ClusterSpec, IngressController};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
-pub use f5::template;
+pub use f5::{CANARY_HOST, template};
 use serde_json::{Value, json};
 
 use super::{Addon, Enabled};

@@ -156,6 +156,19 @@ fn the_operators_keys_cannot_drop_the_listener_or_the_trust_in_it() {
 }
 
 #[test]
+fn a_controller_that_needs_one_valid_ingress_to_start_has_one() {
+    for (version, expected) in [("5.5.4", 0), ("5.6.0", 1), ("5.8.1", 1)] {
+        let mut cluster = cluster(Stage::Enforced, "");
+        let versions = &mut cluster.stack.versions;
+        versions.insert("images/ingress-f5.tar".into(), version.into());
+        let f5 = config::cluster::IngressController::F5;
+        let objects = ingress::controller(f5, &cluster.spec, &cluster.stack, "image").objects;
+        let ingresses = objects.iter().filter(|it| it["kind"] == "Ingress");
+        assert_eq!(ingresses.count(), expected, "{version}");
+    }
+}
+
+#[test]
 fn keepalive_min_timeout_is_set_once_and_only_where_nginx_has_it() {
     let own = "ingress_config: {f5: {http-snippets: 'keepalive_min_timeout 5s;'}}";
     for (version, more, expected) in [("4.0.0", "", 0), ("4.0.1", "", 1), ("5.5.4", own, 1)] {

@@ -1,4 +1,4 @@
-//! F5's NGINX Ingress Controller (nginx/kubernetes-ingress, 5.5). It serves Ingress objects alone: its own kinds of objects
+//! F5's NGINX Ingress Controller (nginx/kubernetes-ingress). It serves Ingress objects alone: its own kinds of objects
 //! would have to be declared to the API first.
 
 pub mod template;
@@ -28,6 +28,8 @@ pub(super) const TRUSTED: &str = "set-real-ip-from";
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
 const READY: u16 = 8081;
+/// The host of the [`canary`]. No visitor reaches it, and it is none of the tenant's.
+pub const CANARY_HOST: &str = "gatehouse-canary.invalid";
 
 pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
     let roles = [everywhere(), at_home()];
@@ -38,6 +40,10 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     // Filled in when it is applied: extracting the template from the image is too slow for every plan.
     let empty = json!({"data": {template::FILE: ""}});
     objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
+    let version = stack.version(stack::ingress::image(IngressController::F5));
+    if version.is_none_or(|it| it >= stack::at(5, 6, 0)) {
+        objects.push(canary());
+    }
     let mut set = daemon_set(
         NAME,
         stack,
@@ -68,6 +74,20 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
         name: "F5 ingress controller",
         objects,
     }
+}
+
+/// An Ingress that NGINX accepts unless the shared configuration is wrong. From 5.6, a starting controller stays unready if NGINX
+/// rejects every Ingress, even after the tenant has corrected them.
+fn canary() -> Value {
+    let backend = json!({"service": {"name": "canary", "port": {"number": HTTP}}});
+    let paths = [json!({"path": "/", "pathType": "Prefix", "backend": backend})];
+    let spec = json!({"ingressClassName": CLASS, "rules": [{"host": CANARY_HOST, "http": {"paths": paths}}]});
+    object(
+        ["networking.k8s.io/v1", "Ingress"],
+        NAMESPACE,
+        "canary",
+        json!({"spec": spec}),
+    )
 }
 
 /// Limits and timeouts that match the router's defaults, and the operator's own keys.

@@ -63,6 +63,10 @@ const OPTIONAL_PATCHES: [[&str; 2]; 4] = [
     ],
 ];
 
+/// From 5.6, an annotation can set the Host header, and `$host` is only the last branch. No older template has this text, so it is
+/// no part of [`revision`].
+const HOST_BRANCH: [&str; 2] = ["{{else}}$host{{end}}", "{{else}}$gatehouse_host{{end}}"];
+
 /// Annotations' values that the controller writes unquoted and barely checks. They could add directives, such as a `break` before
 /// the check of the router's certificate, or a server without that check. Older templates lack some of them.
 const UNQUOTED: [&str; 7] = [
@@ -160,7 +164,9 @@ pub fn check(template: &str) -> Result<(), String> {
                 .split(&start)
                 .skip(1)
                 .map(|rest| rest.split([';', '\n']).next().unwrap_or_default());
-            if let Some(other) = values.clone().find(|it| *it != value) {
+            let is_known =
+                |it: &str| it == value || (header == "Host" && it.ends_with(HOST_BRANCH[0]));
+            if let Some(other) = values.clone().find(|it| !is_known(it)) {
                 return Err(format!(
                     "/{FILE} has `{start}{other}`, and only the value `{value}` can be patched"
                 ));
@@ -191,7 +197,7 @@ pub fn patch(template: &str) -> Result<String, String> {
         }
         text = text.replace(old, new);
     }
-    for [old, new] in OPTIONAL_PATCHES {
+    for [old, new] in OPTIONAL_PATCHES.into_iter().chain([HOST_BRANCH]) {
         text = text.replace(old, new);
     }
     for value in UNQUOTED {
@@ -225,11 +231,15 @@ mod tests {
         check(&template).unwrap();
         let conditional =
             template.replace(" Host $host;", " Host {{if $a}}{{$a}}{{else}}$host{{end}};");
-        assert!(patch(&conditional).is_ok());
+        check(&conditional).unwrap();
+        let kept = "Host {{if $a}}{{$a}}{{else}}$gatehouse_host{{end}};";
+        assert!(patch(&conditional).unwrap().contains(kept));
+        let unknown = template.replace(" Host $host;", " Host {{$a}};");
+        assert!(patch(&unknown).is_ok());
         assert!(
-            check(&conditional)
+            check(&unknown)
                 .unwrap_err()
-                .contains("`proxy_set_header Host {{if")
+                .contains("`proxy_set_header Host {{$a}}")
         );
         for directive in directives {
             assert!(
