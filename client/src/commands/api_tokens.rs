@@ -23,6 +23,7 @@ impl Account {
                             "EXPIRES",
                             "LAST USED",
                             "CREATED BY",
+                            "CREDENTIALS",
                         ],
                         tokens.iter().map(row),
                     )
@@ -84,7 +85,7 @@ impl Account {
     }
 }
 
-fn row(token: &tenant_api::ApiToken) -> [String; 6] {
+fn row(token: &tenant_api::ApiToken) -> [String; 7] {
     [
         token.name.clone(),
         word(&token.role),
@@ -99,5 +100,9 @@ fn row(token: &tenant_api::ApiToken) -> [String; 6] {
         },
         token.last_used.as_deref().unwrap_or("never").to_owned(),
         token.created_by.clone(),
+        match &token.credentials[..] {
+            [] => "-".to_owned(),
+            all => all.join(","),
+        },
     ]
 }

@@ -12,7 +12,7 @@ use crate::prompt;
 impl Account {
     pub(super) fn domain(&self, command: Domain) -> Result<()> {
         let cluster: Cluster = match command {
-            Domain::List { cluster } => self.get(&[&cluster])?,
+            Domain::List { cluster } => self.unredacted(&cluster)?,
             Domain::Add { target, domain } => self.follow(
                 self.send(Method::PUT, &[&target.cluster, "domains", &domain], &())?,
                 &target,

@@ -120,12 +120,22 @@ impl Account {
         output::result(self.json, &self.get(&[cluster])?, details)
     }
 
+    /// Fails for a member, to whom the broker sends empty lists.
+    pub(super) fn unredacted(&self, name: &str) -> Result<Cluster> {
+        let cluster: Cluster = self.get(&[name])?;
+        anyhow::ensure!(
+            cluster.role != Some(tenant_api::Role::Member.into()),
+            "a member sees only the state of the cluster {name}: ask one of its administrators"
+        );
+        Ok(cluster)
+    }
+
     pub(super) fn history(&self, cluster: &str) -> Result<()> {
         let Cluster {
             summary,
             mut history,
             ..
-        } = self.get(&[cluster])?;
+        } = self.unredacted(cluster)?;
         history.insert(0, summary.operation);
         let row = |it: &Operation| {
             [

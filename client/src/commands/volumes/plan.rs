@@ -28,6 +28,12 @@ impl<'a> RestorePlan<'a> {
                 .and_then(|volume| Some((volume, selector.select(&volume.restore_points)?)))
                 .with_context(|| {
                     let listed = volume.map_or(String::new(), |_| format!(" {claim}"));
+                    let has_points = volume.is_some_and(|it| !it.restore_points.is_empty());
+                    if has_points && matches!(selector, PointSelector::Newest) {
+                        return format!(
+                            "{claim} has only restore points that must be chosen with --point or --at: see `gatehouse volume list {cluster}{listed}`"
+                        );
+                    }
                     format!(
                         "{}: see `gatehouse volume list {cluster}{listed}`",
                         selector.not_found(claim)
