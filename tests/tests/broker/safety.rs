@@ -58,7 +58,7 @@ fn a_scale_down_removes_empty_workers_and_only_the_claims_that_it_names() {
     update(json!({"accept_data_loss": ["shop/cache"]})).expect(400);
     broker.world.state().allows_data_loss = true;
     update(json!({"workers": 1, "accept_data_loss": ["shop/cache"]})).expect(202);
-    let loss = "the volumes of shop/cache were deleted with worker-3";
+    let loss = "the volumes of shop/cache were given up with worker-3";
     assert!(api.wait("a").to_string().contains(loss));
     has_hosts(&broker, &name, &["master-1", "worker-4"]);
     prints(&broker, "status a", true, loss);

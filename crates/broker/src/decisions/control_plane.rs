@@ -52,7 +52,12 @@ fn is_written_off(cluster: &Cluster, slot: &Slot, at: &Situation<'_>) -> bool {
             _ if slot.consent == Some(Consent::Operator) => true,
             Some(DiskLoss::Operator) => true,
             Some(DiskLoss::Provider) => {
-                !is_limited && cluster.without_api_since().is_some_and(is_due)
+                let since = match cluster.without_api_since() {
+                    // The other masters may serve, although their restore waits for this one.
+                    None if cluster.is_restoring_control_plane() => cluster.down_since(&slot.name),
+                    since => since,
+                };
+                !is_limited && since.is_some_and(is_due)
             }
             None => false,
         }

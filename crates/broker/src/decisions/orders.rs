@@ -306,6 +306,19 @@ pub(crate) fn check_quota(
     Ok(())
 }
 
+/// Refuses an order that brings a tenant to `wanted` hosts, if those that its deleted clusters keep leave no room for them. A tenant
+/// can cut its own workers off, and could otherwise hold any number of hosts.
+pub(crate) fn check_kept_hosts(wanted: usize, kept: usize, quota: Quota) -> Result<(), Rejection> {
+    if kept == 0 || wanted + kept <= quota.hosts {
+        return Ok(());
+    }
+    Err(Rejection::Unprocessable(format!(
+        "this order would bring you to {wanted} hosts, your deleted clusters keep {kept} more for data that their backups lack, \
+         and your quota is {}: wait until those clusters expire, or ask the operator to release their hosts",
+        quota.hosts
+    )))
+}
+
 /// Refuses an order that brings a tenant to `wanted` hosts, if its quarantined ones leave no room for those.
 pub(crate) fn check_quarantine(
     wanted: usize,

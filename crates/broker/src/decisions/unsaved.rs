@@ -1,7 +1,7 @@
 //! Tracks the writes that only one host's disk has, and that no volume in service has. Pure.
 //!
 //! Such writes arise when a restore takes the place of a worker that is away, when an undelete fails after its pods have started, and
-//! when the operator deletes a cluster whose volumes cannot all be backed up. The slot or the kept host names their claims until a restore point has them, and the gate goes by that.
+//! when a cluster is deleted whose volumes cannot all be backed up. The slot or the kept host names their claims until a restore point has them, and the gate goes by that.
 
 use std::collections::BTreeSet;
 
@@ -77,6 +77,30 @@ pub(crate) fn spare_restored_hosts(cluster: &mut Cluster, check: &Report) {
         let slot = &mut cluster.slots[index];
         if may_have_volumes(slot) && !check.without_volumes.contains(&slot.name) {
             (slot.awaits_consent, slot.rolled_back) = (true, claims);
+        }
+    }
+}
+
+/// The claims that should be in a backup, but are not.
+pub(crate) fn missed_claims(report: &BackupReport) -> BTreeSet<&str> {
+    let missed = report
+        .volumes
+        .iter()
+        .filter(|it| it.failure.is_some() || it.is_skipped);
+    missed.map(|it| it.claim.as_str()).collect()
+}
+
+/// Marks the workers that a tenant's delete must keep for an undelete, because they have superseded data, or claims that its final
+/// backup has `missed`.
+pub(crate) fn spare_absent_hosts(cluster: &mut Cluster, missed: &BTreeSet<&str>, check: &Report) {
+    for slot in cluster.slots.iter_mut().filter(|it| may_have_volumes(it)) {
+        let claims = check.claims_on(&slot.name);
+        let is_unknown = claims.is_none();
+        let mut unsaved = claims.unwrap_or_default();
+        unsaved.retain(|it| missed.contains(it.as_str()) && !slot.may_lose(it));
+        if is_unknown || !unsaved.is_empty() || !slot.rolled_back.is_empty() {
+            let all = BTreeSet::from_iter(unsaved.into_iter().chain(slot.rolled_back.drain(..)));
+            (slot.awaits_consent, slot.rolled_back) = (true, bounded(&Vec::from_iter(all)));
         }
     }
 }
@@ -159,6 +183,23 @@ mod tests {
         spare_hosts(&mut cluster, point, check);
         let spared = cluster.slots.iter().filter(|it| it.awaits_consent);
         Vec::from_iter(spared.map(|it| format!("{} {}", it.name, it.rolled_back.join(","))))
+    }
+
+    #[test]
+    fn a_tenants_delete_keeps_only_the_workers_whose_protected_claims_it_has_missed() {
+        let claims = [("worker-4", "shop/db"), ("worker-5", "shop/no-backup")];
+        let check = Report {
+            claims: Some(
+                claims
+                    .map(|it| (it.0.to_owned(), vec![it.1.to_owned()]))
+                    .into(),
+            ),
+            ..Report::default()
+        };
+        let mut cluster = fixtures::running();
+        spare_absent_hosts(&mut cluster, &["shop/db"].into(), &check);
+        let spared = cluster.slots.iter().filter(|it| it.awaits_consent);
+        assert_eq!(Vec::from_iter(spared.map(|it| &*it.name)), ["worker-4"]);
     }
 
     #[test]

@@ -94,7 +94,7 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
             );
         }
         format!(
-            "the volumes of {claims} were deleted with {} on {date}, as the {} had accepted",
+            "the volumes of {claims} were given up with {} on {date}, as the {} had accepted",
             it.node,
             if it.by_operator { "operator" } else { "tenant" }
         )
@@ -112,7 +112,7 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
         .iter()
         .flat_map(|it| it.volume_notices.clone());
     let control_plane = cluster.control_plane_restored.filter(|it| at.now < it + LOSS_MILLIS).map(|it| {
-        format!("the control plane was lost, and was restored from the newest restore point at {}: apply later changes to Kubernetes objects again", rfc3339_seconds(it))
+        format!("the control plane was lost, and runs again since {}: its Kubernetes objects are those of the last restore point before the loss, so apply your last changes from before the loss again", rfc3339_seconds(it))
     });
     let unprotected = volumes::at_risk(cluster, at)
         .map(|it| without_backup(it, it.failure.as_ref().map(|it| &*it[1])));

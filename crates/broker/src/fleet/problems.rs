@@ -194,6 +194,12 @@ impl Reporter<'_> {
                 ));
             }
         }
+        if cluster.is_restoring_control_plane() && cluster.without_api_since().is_none() {
+            let masters = cluster.members(cluster.shape.master_role());
+            texts.extend(masters.filter(is_awaited).map(|slot| {
+                format!("{} is unreachable, and the restore of the control plane cannot finish without it: {}", slot.name, if_lost(slot))
+            }));
+        }
         if limits::are_most_workers_down(cluster, &cluster.shape) {
             texts.push("most workers are down, so none is replaced: revive them, or use `provisioner fleet replace`".to_owned());
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::world::{Machine, World};
+use crate::model::clock::after;
 
 /// The content of a copy of a volume.
 pub(super) type Writes = BTreeSet<u64>;
@@ -36,7 +37,14 @@ impl World {
     /// Deletes all data on a machine's disk. The ledger keeps the writes that nobody has given up.
     pub(super) fn erase(&mut self, key: &str) {
         let machine = self.machines[key].clone();
-        let is_given_up = machine.is_written_off || self.sites[&machine.cluster].is_given_up;
+        let site = &self.sites[&machine.cluster];
+        // A delete promises an undelete, so it does not give up a disk that its final backup could not read.
+        let retention = self.policy.config.backups.undelete_within;
+        let is_promised = machine.has_missed_final_backup
+            && site
+                .deleted
+                .is_some_and(|it| self.time < after(it, retention));
+        let is_given_up = machine.is_written_off || (site.is_given_up && !is_promised);
         self.discard(
             key,
             |_| true,

@@ -273,7 +273,7 @@ impl World {
             let notices = self.reporter().summary(&record, true).notices;
             self.require(
                 notices.iter().any(|it| {
-                    it.contains(claim) && (it.contains("were deleted") || it.contains("were lost"))
+                    it.contains(claim) && (it.contains("were given up") || it.contains("were lost"))
                 }),
                 "rule 1: a loss is not reported",
             );

@@ -108,11 +108,14 @@ impl World {
             if is_listed && !succeeds {
                 report.unsaved.insert(machine.node.clone(), Vec::new());
             }
-            if is_final && is_readable {
-                let key = cluster.key_of(&machine.node);
+            if is_final {
                 self.machines
-                    .entry(key)
-                    .and_modify(|it| it.is_stopped = true);
+                    .entry(cluster.key_of(&machine.node))
+                    .and_modify(|it| {
+                        it.is_stopped |= is_readable;
+                        it.has_missed_final_backup =
+                            !is_readable && it.is_node && !it.databases.is_empty();
+                    });
             }
         }
         report.bytes = (!report.volumes.is_empty()).then_some([1, 1]);

@@ -89,6 +89,8 @@ pub(super) struct Machine {
     pub(super) rolled_back: Option<Millis>,
     /// Whether the broker has reached it for the sake of that data.
     pub(super) has_returned: bool,
+    /// Whether the last backup of a delete could not read its databases.
+    pub(super) has_missed_final_backup: bool,
     /// The copies that are or were last in service, by claim.
     pub(super) data: BTreeMap<String, Writes>,
     /// The copies that a restore has superseded.
@@ -189,6 +191,7 @@ impl Machine {
             databases: Vec::new(),
             rolled_back: None,
             has_returned: false,
+            has_missed_final_backup: false,
             data: BTreeMap::new(),
             superseded: Vec::new(),
             given_up: BTreeSet::new(),

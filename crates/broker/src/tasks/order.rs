@@ -83,6 +83,11 @@ fn create(session: &Session<'_>) -> Result<(), Failure> {
         Err(failure) if is_undelete && failure.kind == FailureKind::Incomplete => {}
         result => result?,
     }
+    if is_undelete {
+        // An early restore point replaces the final backup's failures, which name workers that are gone, and reaches kept hosts.
+        let now = session.at().now;
+        session.update(|it| it.volumes.claims_changed = now)?;
+    }
     check_domains(session)?;
     let at = session.at();
     let check_at = schedule::first_check(at.config, at.now);
@@ -138,15 +143,15 @@ fn delete(session: &Session<'_>) -> Result<(), Failure> {
         }
         _ if !is_running => {}
         Some(choice) => save_volumes(session, choice)?,
-        None => drop(backup::take(session, "Taking the final backup")?),
+        None => take_final_backup(session)?,
     }
     session.update(|it| {
         it.phase = Phase::Deleting;
-        // The tenant's own delete gives up what cannot be backed up.
+        // The tenant's own delete gives up the data whose loss it had accepted already.
         if is_running && skip_backup != Some(SkipBackup::KeepHosts) {
-            it.kept_hosts
-                .iter_mut()
-                .for_each(|it| it.is_given_up = true);
+            for kept in &mut it.kept_hosts {
+                kept.is_given_up |= skip_backup.is_some() || !kept.awaits_consent;
+            }
         }
     })?;
     tear_down(session)?;
@@ -161,6 +166,26 @@ fn delete(session: &Session<'_>) -> Result<(), Failure> {
         cluster.attempts.clear();
     });
     deleted.map(drop)
+}
+
+/// Takes the backup of a tenant's own delete, and marks the workers that it could not read.
+fn take_final_backup(session: &Session<'_>) -> Result<(), Failure> {
+    let report = backup::take(session, "Taking the final backup")?;
+    let missed = unsaved::missed_claims(&report);
+    let has_superseded_data = session
+        .cluster()
+        .slots
+        .iter()
+        .any(|it| !it.rolled_back.is_empty());
+    if missed.is_empty() && !has_superseded_data {
+        return Ok(());
+    }
+    let check = session.check()?;
+    let spared = session.update(|it| {
+        unsaved::spare_absent_hosts(it, &missed, &check);
+        it.phase = Phase::Deleting;
+    });
+    spared.map(drop)
 }
 
 /// Stops the pods and takes a last restore point, for which no master is needed. Marks the hosts whose data it lacks.

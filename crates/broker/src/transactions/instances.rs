@@ -250,8 +250,15 @@ async fn commit(
         let quota = broker.config.quota_of(&cluster.tenant);
         orders::check_quota(&usage, used, hosts, quota)?;
         let wanted = usage.iter().sum::<usize>() + hosts - used.unwrap_or(0);
+        let is_other = |it: &Cluster| it.tenant == cluster.tenant && it.name != cluster.name;
+        let deleted = broker
+            .view
+            .clusters_where(|it| it.phase == Phase::Deleted && is_other(it));
+        let kept = deleted.iter().flat_map(|it| &it.kept_hosts);
+        let kept = kept.filter(|it| it.is_needed()).count();
+        orders::check_kept_hosts(wanted, kept, quota)?;
         orders::check_quarantine(
-            wanted,
+            wanted + kept,
             quarantined_hosts(broker, &cluster.tenant).await,
             quota,
         )?;

@@ -204,7 +204,7 @@ impl Report {
                     "{claim} has lost its data on {node}: use {restore}, or delete the claim"
                 ),
                 false => format!(
-                    "{claim} has no data, because {node} has left: use {restore} once it has a restore point, or delete the claim"
+                    "{claim} has no data, because {node} has left: use {restore} with the name or time of one of its restore points, or delete the claim"
                 ),
             };
             self.problems

@@ -97,6 +97,11 @@ impl Review<'_> {
     /// # Errors
     /// If an update cannot remove as many as it asks for. The caller must then discard the changes.
     pub(crate) fn shrink(&self, cluster: &mut Cluster) -> Result<(), Failure> {
+        let dead = cluster
+            .slots
+            .iter()
+            .filter(|it| it.state == SlotState::Dead);
+        let dead = Vec::from_iter(dead.map(|it| it.name.clone()));
         for index in 0..cluster.slots.len() {
             let slot = &cluster.slots[index];
             let used = cluster
@@ -110,6 +115,13 @@ impl Review<'_> {
             while let Some((index, state)) = self.next_to_go(cluster, role)? {
                 take_out(cluster, self.shape, index, state, &self.at);
             }
+        }
+        // Restore points have skipped a worker that counted as dead, so one that has recovered gets an early one.
+        if cluster
+            .members(Role::Worker)
+            .any(|it| dead.contains(&it.name))
+        {
+            cluster.volumes.claims_changed = self.at.now;
         }
         Ok(())
     }
@@ -230,5 +242,29 @@ impl Review<'_> {
 
     fn is_up(&self, slot: &Slot) -> bool {
         slot.stage != Stage::Unused && self.report.is_up(&slot.name) == Some(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{self, MONDAY};
+
+    #[test]
+    fn a_dead_worker_that_has_recovered_gets_an_early_restore_point() {
+        let mut cluster = fixtures::running();
+        let shape = cluster.shape.clone();
+        let review = Review {
+            shape: &shape,
+            previous: None,
+            report: &Report::default(),
+            in_outage: Vec::new(),
+            at: fixtures::at(MONDAY),
+        };
+        review.shrink(&mut cluster).unwrap();
+        assert_eq!(cluster.volumes.claims_changed, 0);
+        cluster.slots[4].state = SlotState::Dead;
+        review.shrink(&mut cluster).unwrap();
+        assert_eq!(cluster.volumes.claims_changed, MONDAY);
     }
 }
