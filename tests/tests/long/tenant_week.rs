@@ -194,9 +194,8 @@ fn narrow_rights_end_with_their_token(platform: &Platform, pipeline: &Person) {
         kubectl create rolebinding web -n web --clusterrole edit --user gatehouse:token:web
         gatehouse api-token create web --role member >web
         gatehouse api-token create leaked --role admin >leaked
-        cp -r .config other
         other() { XDG_CONFIG_HOME=$PWD/other XDG_CACHE_HOME=$PWD/other-cache "$@"; }
-        other gatehouse login --token-stdin <web
+        other gatehouse login broker.k8s.example.org --ca ca.pem --token-stdin <web
         other kubectl create configmap own -n web
         other kubectl get configmaps -n default 2>&1 | grep Forbidden
         other gatehouse logs shop 2>&1 | grep 'a member of'
