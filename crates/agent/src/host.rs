@@ -221,8 +221,15 @@ impl Agent {
                 };
                 wait::wait(&self.tree, &what, &probe, unit.as_deref(), limit, told)?;
             }
-            Request::Ask { url, host } => {
-                return Ok(Answer::Text(get::status(&url, &host, ASK_PATIENCE)?));
+            Request::Ask {
+                url,
+                host,
+                server_name,
+            } => {
+                let trust = server_name.map(|name| get::Trust::cluster_server(&self.tree, name));
+                let trust = trust.transpose()?;
+                let status = get::status(&url, &host, trust.as_ref(), ASK_PATIENCE)?;
+                return Ok(Answer::Text(status));
             }
             Request::Ping(addresses) => return Ok(Answer::Reached(ping::ping(&addresses)?)),
             Request::Knock(targets) => {

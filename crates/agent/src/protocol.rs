@@ -101,6 +101,8 @@ pub enum Request {
         url: String,
         /// The host name that is asked for.
         host: String,
+        /// For `https`: the name in the server's certificate, which the cluster's CA has signed. The client presents none.
+        server_name: Option<String>,
     },
     /// Ping these pods.
     Ping(Vec<Ipv4Addr>),

@@ -2,6 +2,7 @@
 
 pub(crate) mod addons;
 pub(crate) mod backups;
+pub(crate) mod canary;
 pub(crate) mod delegation;
 pub(crate) mod domains;
 pub(crate) mod etcd;

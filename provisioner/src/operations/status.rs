@@ -221,14 +221,16 @@ pub(crate) fn status_with<T>(
             problems: health::found(Code::Ingress, Owner::Tenant, rejected),
         }
     });
+    let ingress_owner = Owner::tenant_if(health::addons::has_tenant_broken_ingress(&view));
+    let canary = health::canary::problems(&site, &view, &cluster);
+    let canary = health::found(Code::Addon, ingress_owner, canary);
     let addons = Checked {
-        problems: health::addons::problems(&view),
+        problems: [health::addons::problems(&view), canary].concat(),
     };
     let edge = site
         .edge
         .as_ref()
         .filter(|_| view.spec.components.registrar);
-    let ingress_owner = Owner::tenant_if(health::addons::has_tenant_broken_ingress(&view));
     let routes = edge.map(|edge| {
         let mut problems =
             health::or_unchecked(health::routes::problems(&site, edge, ingress_owner));

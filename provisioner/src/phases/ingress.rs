@@ -15,7 +15,7 @@ use crate::host::site::Site;
 use crate::model::kube;
 pub(crate) use crate::model::plan::action::IngressChange as Change;
 use crate::model::plan::{Action, ClusterPart, Step, View};
-use crate::model::render::ingress::{CANARY_HOST, CLASS, LABEL, NAME, controller, name};
+use crate::model::render::ingress::{CLASS, LABEL, NAME, canary, controller, name};
 use crate::model::stack::ingress::{ALL, image};
 use crate::model::state::addons::{current, ingress_service};
 
@@ -152,7 +152,7 @@ fn asked(ingresses: &[kube::Ingress]) -> BTreeSet<(String, String)> {
         }
         for rule in &ingress.spec.rules {
             let host = rule.host.as_deref().unwrap_or("any.invalid");
-            if host == CANARY_HOST {
+            if host == canary::HOST {
                 continue;
             }
             let host = host.replacen('*', "any", 1);
@@ -187,6 +187,7 @@ fn answer(site: &Site<'_>, host: &str, pod: SocketAddr, name: &str, path: &str) 
     let ask = Request::Ask {
         url: format!("http://{pod}{path}"),
         host: name.to_owned(),
+        server_name: None,
     };
     match site.call(host, ask) {
         Ok(Answer::Text(answer)) => answer,

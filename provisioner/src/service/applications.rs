@@ -13,7 +13,7 @@ use tenant_api::{Applications, PublicPort, ResourceUsage, UnreadyWorkload};
 use crate::host::site::Site;
 use crate::model::kube::{self, Pod, Replicas, Summary, Warning};
 use crate::model::plan::View;
-use crate::model::render::ingress::CANARY_HOST;
+use crate::model::render::ingress::canary;
 
 /// Reads everything but the volumes.
 pub(super) fn read(site: &Site<'_>, master: &str) -> Result<Applications> {
@@ -47,7 +47,7 @@ pub(super) fn read(site: &Site<'_>, master: &str) -> Result<Applications> {
     }
     let names = hosts
         .iter()
-        .filter(|it| **it != CANARY_HOST)
+        .filter(|it| **it != canary::HOST)
         .filter_map(|it| HostName::parse(it.as_str()?).ok());
     let urls = BTreeSet::from_iter(names.map(|it| format!("https://{it}/")));
     Ok(Applications {

@@ -11,6 +11,7 @@ mod broker_master;
 mod broker_upgrade;
 mod broker_volumes;
 mod bundle_official;
+mod canary;
 mod checkov;
 mod chromium;
 mod cluster;

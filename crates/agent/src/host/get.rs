@@ -14,9 +14,14 @@ use hyper::body::Incoming;
 use hyper::header::LOCATION;
 use hyper::{Response, StatusCode, Uri};
 use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
+
+use super::Tree;
+use crate::component::{Authority, Shared};
+use crate::layout;
 
 const USER_AGENT: &str = "gatehouse-agent";
 
@@ -26,9 +31,9 @@ const MAX_BODY_BYTES: usize = 16 << 10;
 /// How long a connection may take. An answer may take longer.
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// Whom to trust, and how to prove oneself.
+/// Whom to trust, how to prove oneself, and the server's name if its certificate does not name its address.
 #[derive(Clone, Debug)]
-pub(crate) struct Trust(pub(crate) Arc<ClientConfig>);
+pub(crate) struct Trust(pub(crate) Arc<ClientConfig>, Option<ServerName<'static>>);
 
 impl Trust {
     /// Trusts the authorities in the PEM file `ca` alone. `identity` is the stem of a client's certificate and key.
@@ -49,7 +54,14 @@ impl Trust {
                 config.with_client_auth_cert(chain, key)?
             }
         };
-        Ok(Self(Arc::new(config)))
+        Ok(Self(Arc::new(config), None))
+    }
+
+    /// Trusts the server for which the cluster's CA has signed `name`, and presents no certificate.
+    pub(crate) fn cluster_server(tree: &Tree, name: String) -> Result<Self> {
+        let ca = layout::shared(Shared::AuthorityCertificate(Authority::Cluster));
+        let Self(config, _) = Self::read(&tree.at(ca)?, None)?;
+        Ok(Self(config, Some(name.try_into()?)))
     }
 }
 
@@ -85,8 +97,13 @@ pub(crate) async fn check(url: &str, trust: Option<&Trust>, limit: Duration) -> 
 ///
 /// # Errors
 /// Why there is no answer.
-pub(crate) fn status(url: &str, host: &str, limit: Duration) -> Result<String> {
-    let response = block_on(exchange(url, Some(host), None, limit))?;
+pub(crate) fn status(
+    url: &str,
+    host: &str,
+    trust: Option<&Trust>,
+    limit: Duration,
+) -> Result<String> {
+    let response = block_on(exchange(url, Some(host), trust, limit))?;
     let status = response.status().as_u16();
     Ok(match response.headers().get(LOCATION) {
         Some(location) => format!("{status} {}", String::from_utf8_lossy(location.as_bytes())),
@@ -150,7 +167,8 @@ async fn request(
         (Some("http"), _) => Ok(read_http1(stream, host, path, USER_AGENT, read).await?),
         (Some("https"), Some(trust)) => {
             let connector = TlsConnector::from(Arc::clone(&trust.0));
-            let stream = connector.connect(address.ip().into(), stream).await;
+            let name = trust.1.clone().unwrap_or_else(|| address.ip().into());
+            let stream = connector.connect(name, stream).await;
             Ok(read_http1(
                 stream.context("TLS handshake")?,
                 host,

@@ -5,7 +5,7 @@
 #[cfg_attr(test, derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
 pub enum Code {
-    /// Cluster DNS, the ingress controller or Linkerd lacks objects or pods.
+    /// Cluster DNS, the ingress controller or Linkerd lacks objects or pods, or the ingress controller mishandles a request.
     Addon,
     /// No API server responds.
     ApiUnavailable,

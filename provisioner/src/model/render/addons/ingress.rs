@@ -2,18 +2,19 @@
 //! Service with these ports can change from one to the other.
 
 pub(crate) mod annotations;
+pub(crate) mod canary;
 mod f5;
 mod fallback;
 mod forwarded;
 mod ingress_nginx;
-mod mutual_tls;
+pub(crate) mod mutual_tls;
 pub(crate) mod old_pods;
 
 pub use agent::ingress_guard::CLASS;
 use agent::sha256;
 use config::cluster::{ClusterSpec, IngressController};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
-pub use f5::{CANARY_HOST, template};
+pub use f5::template;
 use serde_json::{Value, json};
 
 use super::{Addon, Enabled};

@@ -27,9 +27,8 @@ pub(super) const TRUSTED: &str = "set-real-ip-from";
 /// Servers of Ingress objects listen there, whatever its flags say of the default one.
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
-const READY: u16 = 8081;
-/// The host of the [`canary`]. No visitor reaches it, and it is none of the tenant's.
-pub const CANARY_HOST: &str = "gatehouse-canary.invalid";
+pub(super) const READY: u16 = 8081;
+pub(super) const READY_PATH: &str = "/nginx-ready";
 
 pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
     let roles = [everywhere(), at_home()];
@@ -40,9 +39,8 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     // Filled in when it is applied: extracting the template from the image is too slow for every plan.
     let empty = json!({"data": {template::FILE: ""}});
     objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
-    let version = stack.version(stack::ingress::image(IngressController::F5));
-    if version.is_none_or(|it| it >= stack::at(5, 6, 0)) {
-        objects.push(canary());
+    if super::canary::is_wanted(stack) {
+        objects.extend(super::canary::objects());
     }
     let mut set = daemon_set(
         NAME,
@@ -74,20 +72,6 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
         name: "F5 ingress controller",
         objects,
     }
-}
-
-/// An Ingress that NGINX accepts unless the shared configuration is wrong. From 5.6, a starting controller stays unready if NGINX
-/// rejects every Ingress, even after the tenant has corrected them.
-fn canary() -> Value {
-    let backend = json!({"service": {"name": "canary", "port": {"number": HTTP}}});
-    let paths = [json!({"path": "/", "pathType": "Prefix", "backend": backend})];
-    let spec = json!({"ingressClassName": CLASS, "rules": [{"host": CANARY_HOST, "http": {"paths": paths}}]});
-    object(
-        ["networking.k8s.io/v1", "Ingress"],
-        NAMESPACE,
-        "canary",
-        json!({"spec": spec}),
-    )
 }
 
 /// Limits and timeouts that match the router's defaults, and the operator's own keys.
@@ -241,7 +225,7 @@ fn container(stack: &Stack, image: &str) -> Value {
         // Until every worker's kube-proxy has heard that it goes.
         "lifecycle": {"preStop": {"exec": {"command": ["/bin/sleep", "5"]}}},
         "readinessProbe": {
-            "httpGet": {"path": "/nginx-ready", "port": READY},
+            "httpGet": {"path": READY_PATH, "port": READY},
             "periodSeconds": 1,
         },
         "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},

@@ -23,7 +23,7 @@ pub(super) const SERVER_INCLUDE: &str = "include /etc/gatehouse-mutual-tls/serve
 /// Replaces [`SERVER_INCLUDE`] in the default server of F5's controller.
 pub(super) const DEFAULT_INCLUDE: &str = "include /etc/gatehouse-mutual-tls/default*.conf;";
 const CONFIG_MOUNT: &str = "/etc/gatehouse-mutual-tls";
-pub(super) const PORT: u16 = 8444;
+pub(crate) const PORT: u16 = 8444;
 
 /// Routers cannot resume sessions, so their connections last ten times as long as by default. NGINX keeps the client address of
 /// each request until the connection closes.
