@@ -221,9 +221,9 @@ pub(crate) fn status_with<T>(
             problems: health::found(Code::Ingress, Owner::Tenant, rejected),
         }
     });
-    let ingress_owner = Owner::tenant_if(health::addons::has_tenant_broken_ingress(&view));
+    let canary_owner = Owner::tenant_if(health::addons::has_tenant_edited_ingress(&view));
     let canary = health::canary::problems(&site, &view, &cluster);
-    let canary = health::found(Code::Addon, ingress_owner, canary);
+    let canary = health::found(Code::Addon, canary_owner, canary);
     let addons = Checked {
         problems: [health::addons::problems(&view), canary].concat(),
     };
@@ -231,6 +231,7 @@ pub(crate) fn status_with<T>(
         .edge
         .as_ref()
         .filter(|_| view.spec.components.registrar);
+    let ingress_owner = Owner::tenant_if(health::addons::has_tenant_broken_ingress(&view));
     let routes = edge.map(|edge| {
         let mut problems =
             health::or_unchecked(health::routes::problems(&site, edge, ingress_owner));

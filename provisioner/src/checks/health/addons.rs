@@ -57,6 +57,14 @@ pub(crate) fn has_tenant_broken_ingress(view: &View<'_>) -> bool {
         .any(|it| it.is_ingress() && tenants_cause(view, it).is_some())
 }
 
+/// Whether the tenant has changed a field that Gatehouse sets in the ingress's objects.
+pub(crate) fn has_tenant_edited_ingress(view: &View<'_>) -> bool {
+    let manifests = render::manifests(view.spec, view.stack, view.images);
+    let live = view.cluster.objects.as_deref().unwrap_or_default();
+    let mut ingress = manifests.iter().filter(|it| it.is_ingress());
+    ingress.any(|it| !drift::of(it, false, live).edited.is_empty())
+}
+
 /// What the tenant did to an add-on that is broken although a worker could run it.
 fn tenants_cause(view: &View<'_>, manifest: &Manifest) -> Option<String> {
     let drift = drift::of(manifest, false, view.cluster.objects.as_ref()?);

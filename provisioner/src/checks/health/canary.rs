@@ -72,7 +72,7 @@ pub(crate) fn problems(
 }
 
 const ADVICE: &str =
-    "undo changes to its configuration, or use a bundle with another version of it";
+    "undo any change to its ConfigMaps, or use a bundle with another version of it";
 
 /// The operator's snippets may redirect or refuse every request, but only a missing or broken server gives 404 or 5xx.
 fn is_served(status: u16) -> bool {
