@@ -160,9 +160,14 @@ pub(crate) fn create_objects(cluster: &mut SharedCluster) {
             "without the other's password or allow list",
         ),
         (
-            format!("ingress a --rule={BLOG}/api/variants=a:80"),
+            format!("ingress a --rule={BLOG}/var/log=a:80"),
             false,
-            "/var in a path",
+            "begins with /etc/, /root or /var",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/api/variants=a:80"),
+            true,
+            "",
         ),
         (
             "ingress a --rule=www.shop.example/*=a:80".to_owned(),

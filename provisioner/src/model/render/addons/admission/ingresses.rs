@@ -133,6 +133,11 @@ none(
             "!variables.paths.exists(s, s.exists(p, p.?path.orValue('').matches('^/etc/|/root|/var')))",
             "this version of the controller rejects an Ingress with /etc/, /root or /var in a path: use an HTTPRoute with the cluster's `gateway`",
         ));
+    } else {
+        checks.push(check(
+            "!variables.paths.exists(s, s.exists(p, p.?path.orValue('').matches('^/(etc/|(root|var)(/|$))')))",
+            "the controller rejects an Ingress with a path that begins with /etc/, /root or /var: use an HTTPRoute, or the path /",
+        ));
     }
     if !spec.edge.apps.passthrough {
         checks.push(check(
