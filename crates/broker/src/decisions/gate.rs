@@ -261,6 +261,23 @@ mod tests {
     }
 
     #[test]
+    fn a_worker_is_not_reset_until_its_superseded_data_is_backed_up() {
+        let cluster = fixtures::running();
+        let facts = NodeFacts {
+            is_up: Some(true),
+            claims: Some(Vec::new()),
+            ..NodeFacts::default()
+        };
+        let check = |slot: &Slot| check_node(&cluster, slot, &facts, &fixtures::at(MONDAY));
+        let mut slot = cluster.slots[4].clone();
+        slot.state = SlotState::Leaving;
+        assert_eq!(check(&slot), Ok(()));
+        let claims = vec!["shop/db".to_owned()];
+        slot.rolled_back.extend(claims.clone());
+        assert_eq!(check(&slot), Err(Refusal::Superseded(claims)));
+    }
+
+    #[test]
     fn rotation_keeps_the_newest_backup_and_for_a_while_those_of_another_key() {
         let kept = |key: &str, (files, total): (u64, u64), now| {
             let others = OtherBytes {
