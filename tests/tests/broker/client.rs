@@ -67,7 +67,8 @@ fn an_interrupted_create_is_rerun_and_ends_with_a_context_beside_the_others() {
 
     // With a minute left, the token is renewed if possible, and used if not.
     let age = |seconds| {
-        machine.ok(&format!("sed -i 's/\"expires_in\": [0-9]*/\"expires_in\": {seconds}/; s/secret-token-1/old/' .config/gatehouse/tokens.json"))
+        let received = format!("$(($(date +%s) - 600 + {seconds}))");
+        machine.ok(&format!(r#"sed -i "s/\(expires_in.: \)[0-9]*/\1600/; s/\(received.: \)[0-9]*/\1{received}/; s/secret-token-1/old/" .config/gatehouse/tokens.json"#))
     };
     age(60);
     broker.kill();
