@@ -296,7 +296,7 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
     for version in ["5.7.0", "5.7.1"] {
         publish(version, TEMPLATE);
     }
-    fs::remove_dir_all(scene.at("downloads")).unwrap();
+    harness::folder::remove(scene.at("downloads")).unwrap();
     let output = scene.create(&files, "older.tar");
     well(&output);
     for warning in [
