@@ -196,16 +196,18 @@ fn a_follower_that_has_caught_up_before_the_first_marker_can_lead() {
     let first = start(&site, "a");
     wait_for(&first, &["a leads"]);
     first.client().create("shop", "single");
+    let markers = |broker: &Broker| broker.directory().join("own/store-marker");
+    let has_marker = |broker: &Broker| fs::read_dir(markers(broker)).ok()?.next().map(drop);
+    // The follower gets a marker and then loses it, because the moment before the first one cannot be hit reliably.
+    until("the first marker", || has_marker(&first));
     let second = start(&site, "b");
     wait_for(&first, &["a leads", "b"]);
-    let markers = second.directory().join("own/store-marker");
-    let has_marker = || fs::read_dir(&markers).ok()?.next().map(drop);
-    until("the copy of the marker", has_marker);
+    until("the copy of the marker", || has_marker(&second));
     first.stop();
-    folder::remove(&markers).unwrap();
+    folder::remove(markers(&second)).unwrap();
     wait_for(&second, &["b leads"]);
     second.client().create("new", "single");
-    until("a new marker", has_marker);
+    until("a new marker", || has_marker(&second));
 }
 
 #[test]
