@@ -16,7 +16,7 @@ MDBOOK=0.5.2:hb17b654_0:2657d098213214b835a905e8fadb4e07420e74743462e3fa8951c5b7
 export PATH HOME
 
 # What a command needs, as PACKAGE:PROOF. A program of that name, or a file that matches, proves that it is there.
-NEEDS_BUILD='gcc:cc libc6-dev:/usr/include/stdlib.h libjemalloc2:/usr/lib/*/libjemalloc.so.2'
+NEEDS_BUILD='gcc:cc libc6-dev:/usr/include/stdlib.h'
 NEEDS_ETCD='etcd-server:etcd etcd-client:etcdctl'
 NEEDS_EDGE='iproute2:ip nginx:nginx curl:curl openssl:openssl nghttp2-client:h2load'
 NEEDS_HOSTS='debootstrap:debootstrap util-linux:nsenter openssh-client:ssh nftables:nft'
@@ -39,8 +39,7 @@ help() {
 Usage: ./x COMMAND
 
 Every command sets up its own dependencies. It lists and installs missing Debian packages (as root or with sudo).
-It uses the installed Rust if that is new enough, otherwise the official build from conda-forge or Debian's
-cargo-web and rustc-web. Downloads are cached in ~/.cache/gatehouse (XDG_CACHE_HOME).
+Rust 1.100 or newer must be installed (https://rustup.rs). Downloads are cached in ~/.cache/gatehouse (XDG_CACHE_HOME).
 
 Demos and playground (these clean up on exit, also after Ctrl-C):
 
@@ -96,8 +95,8 @@ Tests and checks:
                   (github.com/openservicebrokerapi/servicebroker). Exceptions: tests/schemathesis/osb-exceptions.txt.
 
   test fresh [COMMAND...]
-                  Run `./x demo` and `./x test`, or each COMMAND, in a new Debian 12 root that has only git and
-                  ca-certificates. Tests COMMITTED changes only. Needs root, and several GB in /var/tmp while it runs.
+                  Run `./x demo` and `./x test`, or each COMMAND, in a new Debian 12 root that has only git,
+                  ca-certificates and this machine's Rust. Tests COMMITTED changes only. Needs root, and several GB in /var/tmp while it runs.
                       ./x test fresh './x test fast'
                       GATEHOUSE_MIRROR=http://... ./x test fresh    use another Debian mirror
 
@@ -267,8 +266,7 @@ trap 'exit 143' TERM HUP
 
 # ---- set-up ----
 
-# set_up PACKAGE:PROOF...: afterwards they are there, and if `rust` is among them, a Rust that is new enough is first in PATH.
-# Where there is none, `cargo-web:rust` installs Debian's, and `conda-forge:rust` does so only if it cannot fetch a quicker one.
+# set_up [rust] PACKAGE:PROOF...: installs the missing packages. With `rust`, it also puts a Rust that is new enough in PATH.
 set_up() {
     set_up_began=$(date +%s)
     missing=
@@ -276,34 +274,28 @@ set_up() {
         proof=${need#*:}
         # shellcheck disable=SC2086 # a file's name may be a pattern
         case $need in
-            cargo-web:rust) find_rust || missing="$missing cargo-web rustc-web" ;;
-            conda-forge:rust) find_rust || command -v bsdtar >/dev/null || missing="$missing curl libarchive-tools" ;;
+            rust) find_rust ;;
             *:/*) ls -d $proof >/dev/null 2>&1 || missing="$missing ${need%%:*}" ;;
             *) command -v "$proof" >/dev/null || missing="$missing ${need%%:*}" ;;
         esac
     done
     # shellcheck disable=SC2046,SC2086 # package names, one word each
     [ -z "$missing" ] || install_packages $(printf '%s\n' $missing | sort -u) </dev/null
-    case " $* " in *' conda-forge:rust '*) find_rust || official_rust || install_packages cargo-web rustc-web ;; esac
-    case " $* " in *:rust\ *)
-        find_rust || die "Rust $(wanted_rust) or newer is not installed, and Debian's is too old: install it from https://rustup.rs"
-        say "$(rustc --version) from $(command -v rustc)" ;;
-    esac
     record set-up "$set_up_began" ok
 }
 
-wanted_rust() { sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/Cargo.toml"; }
-
 find_rust() {
-    for place in "$(dirname "$(command -v cargo || echo /usr/bin/cargo)")" "${CARGO_HOME:-$HOME/.cargo}/bin" /usr/bin; do
-        if ! [ -x "$place/cargo" ] || ! [ -x "$place/rustc" ]; then continue; fi
+    wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/Cargo.toml")
+    # sudo removes rustup's directory from PATH.
+    for place in "$(dirname "$(command -v cargo || echo /usr/bin/cargo)")" "${CARGO_HOME:-$HOME/.cargo}/bin"; do
         found=$("$place/rustc" --version 2>/dev/null | cut -d ' ' -f 2)
-        if [ -n "$found" ] && at_least "$found" "$(wanted_rust)"; then
+        if [ -x "$place/cargo" ] && [ -n "$found" ] && at_least "$found" "$wanted"; then
             PATH=$place:$PATH
-            return 0
+            say "Rust $found from $place"
+            return
         fi
     done
-    return 1
+    die "Rust $wanted or newer is not installed: install it from https://rustup.rs, or run rustup update"
 }
 
 install_packages() {
@@ -311,7 +303,7 @@ install_packages() {
     say "installing missing Debian packages: $*"
     [ "$(id -u)" = 0 ] || command -v sudo >/dev/null || die "installing packages needs root; run as root: apt-get install $*"
     as_root apt-get -q update
-    case " $* " in *-web* | *' llvm-22 '*) offer_rust ;; esac
+    case " $* " in *-web* | *' llvm-22 '*) offer_bpf_tools ;; esac
     # A package's server is not to be started by its installation: ports 80 and 443 of this machine are not ours.
     if ! [ -e /usr/sbin/policy-rc.d ]; then
         policy=/usr/sbin/policy-rc.d
@@ -341,17 +333,16 @@ disable() {
     fi
 }
 
-# Rustup's compiler has jemalloc inside; without it, and without huge pages, Debian's takes a fifth longer.
-quick_cargo() { LD_PRELOAD=libjemalloc.so.2 MALLOC_CONF=thp:always,metadata_thp:always cargo "$@"; }
+# The compiler's jemalloc is faster with huge pages.
+quick_cargo() { MALLOC_CONF=thp:always,metadata_thp:always cargo "$@"; }
 
-# A root made by debootstrap knows the main archive only; the Rust that we need is in the security archive.
-offer_rust() {
-    offered=$(apt-cache policy cargo-web | sed -n 's/^ *Candidate: \([0-9]\)/\1/p')
-    if [ -n "$offered" ] && at_least "$offered" "$(wanted_rust)"; then return; fi
+# A root made by debootstrap has only the main archive, and the compiler for BPF is in the security archive.
+offer_bpf_tools() {
+    ! apt-cache policy libstd-rust-web-dev-bpf | grep -q '^ *Candidate: [0-9]' || return 0
     list=/etc/apt/sources.list.d/gatehouse-security.list
     # shellcheck disable=SC1091
     release=$(. /etc/os-release && echo "${VERSION_CODENAME-bookworm}")
-    say "adding Debian's security archive to $list, for Rust $(wanted_rust) or newer"
+    say "adding Debian's security archive to $list, for the compiler of the BPF object"
     echo "deb http://deb.debian.org/debian-security $release-security main" | as_root tee "$list"
     as_root apt-get -q update
 }
@@ -361,7 +352,7 @@ offer_rust() {
 demo() {
     case ${1-} in cluster | broker) demo_cluster "$1"; return ;; esac
     # shellcheck disable=SC2086 # lists of words
-    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_EDGE
+    set_up rust $NEEDS_BUILD $NEEDS_EDGE
     # A newcomer waits for little else than the compiler. Who develops has most of it built already.
     built=$target/debug profile=dev packages=
     # Without the provisioner and the node guard's Kubernetes client, which it does not show.
@@ -407,7 +398,7 @@ build_shipped() { quick_cargo build --locked --release --bin router --bin nodegu
 
 packages() {
     # shellcheck disable=SC2086
-    set_up cargo-web:rust $NEEDS_BUILD $NEEDS_PACKAGES
+    set_up rust $NEEDS_BUILD $NEEDS_PACKAGES
     # Each is newer than those of earlier commits.
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)+$(git log -1 --format=%cd.%h --date=format:%Y%m%d%H%M%S)
     stage build build_shipped
@@ -420,7 +411,7 @@ rebuild_bpf() { mkdir -p "$target" && ebpf/build.sh check "$target/rebuilt.bpf.o
 
 bpf() {
     # shellcheck disable=SC2086
-    set_up cargo-web:rust $NEEDS_BUILD $NEEDS_BPF
+    set_up rust $NEEDS_BUILD $NEEDS_BPF
     case ${1-} in
         '') stage 'BPF object from its sources' rebuild_bpf ;;
         write) stage 'new BPF object' ebpf/build.sh write ;;
@@ -431,7 +422,7 @@ bpf() {
 
 lint() {
     # shellcheck disable=SC2086
-    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck node-typescript:tsc mypy:mypy
+    set_up rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck node-typescript:tsc mypy:mypy
     check_format
     stage 'module layering' floors
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh tests/host/openstack/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
@@ -442,7 +433,7 @@ lint() {
     stage mypy mypy --config-file tests/host/openstack/mypy.ini --cache-dir "$target/mypy" provisioner/openstack/*.py
     stage actionlint workflows
     stage cargo-deny deny
-    cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
+    cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
     stage clippy quick_cargo clippy --locked --workspace --all-targets -- -D warnings
     stage 'clippy of the long tests' quick_cargo clippy --locked --workspace --test long --test drills -- -D warnings
     # The programs themselves are for another target, and what they share with the daemon for both.
@@ -458,14 +449,14 @@ workflows() {
 
 advisories() {
     # shellcheck disable=SC2086
-    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_CONDA git:git
+    set_up rust $NEEDS_BUILD $NEEDS_CONDA git:git
     stage 'install cargo-deny' tool cargo-deny "$DENY"
     stage advisories cargo-deny --locked check advisories
     finish
 }
 
 check_format() {
-    cargo fmt --version >/dev/null 2>&1 || install_packages rustfmt-web
+    cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
     stage rustfmt sh -c 'cargo fmt --all --check && cargo fmt --manifest-path ebpf/Cargo.toml --all --check'
 }
 
@@ -539,7 +530,7 @@ bench_beside() {
     what=$1 profile=$2 needs=$3
     shift 3
     # shellcheck disable=SC2086
-    set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $needs
+    set_up rust $NEEDS_BUILD $NEEDS_EDGE $needs
     [ "$what" != router ] || stage 'NGINX, HAProxy and Caddy' unpack_peers
     case " $* " in
         *' --help '*) ;;
@@ -558,7 +549,7 @@ bench_in_namespaces() {
     shift 2
     [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces: run sudo ./x bench $what"
     # shellcheck disable=SC2086
-    set_up cargo-web:rust $NEEDS_BUILD $needs
+    set_up rust $NEEDS_BUILD $needs
     case $what in visitor | path) stage 'NGINX, HAProxy and Caddy' unpack_peers ;; esac
     # What is measured is built as it ships. The driver is not measured, and shares its dependencies with the tests.
     stage 'build for release' build_shipped
@@ -572,7 +563,7 @@ bench_in_namespaces() {
 
 fuzz() {
     # shellcheck disable=SC2086
-    set_up cargo-web:rust $NEEDS_BUILD g++:c++
+    set_up rust $NEEDS_BUILD g++:c++
     cargo fuzz --version >/dev/null 2>&1 || tool cargo-fuzz "$FUZZ"
     rm -rf "$scratch"
     if [ $# = 0 ]; then

@@ -66,7 +66,7 @@ build() {
     unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_TARGET RUSTC_WRAPPER RUSTC_WORKSPACE_WRAPPER
     cd "$here"
     # Cargo does not know that the linker is one of the sources.
-    rm -f "$target/$triple/release/nodeguard" "$target/$triple/release/deps/nodeguard-"*
+    rm -rf "$target/$triple/release/nodeguard" "$target/$triple/release/build/gatehouse-ebpf"
     if [ -n "$rustc" ]; then
         # aya-ebpf uses assembly for BPF, which no stable compiler admits to know.
         RUSTC=$rustc RUSTC_BOOTSTRAP=1 CARGO_TARGET_BPFEL_UNKNOWN_NONE_LINKER=$here/linker.sh \

@@ -22,7 +22,7 @@ jobs:
     # ./x installs Debian 12 packages. The test hosts need namespaces, cgroups and BPF, and their overlay mounts
     # cannot be on the container's own overlay.
     container: &debian
-      image: buildpack-deps:bookworm-scm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /tmp --volume /var/tmp
     steps:
       - &checkout
@@ -39,7 +39,7 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    container: buildpack-deps:bookworm-scm
+    container: rust:1.100-bookworm
     steps:
       - *checkout
       - run: ./x advisories
@@ -131,6 +131,7 @@ jobs:
             image: https://cloud-images.ubuntu.com/releases/noble/release/ubuntu-24.04-server-cloudimg-amd64.img
     steps:
       - *checkout
+      - run: rustup update stable
       - run: cargo build --locked --bin provisioner --bin provisioner-agent --bin router --bin nodeguard
       - run: sudo apt-get update && sudo apt-get install -y libvirt-daemon-system qemu-system-x86 virtinst xorriso
       - run: sudo tests/host/published_image.sh ${{ matrix.image }} ${{ matrix.user }} target/debug
@@ -150,7 +151,7 @@ jobs:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 90
-    container: rust:bookworm
+    container: rust:1.100-bookworm
     steps:
       - *checkout
       - *trust

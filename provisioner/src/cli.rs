@@ -248,7 +248,6 @@ fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
 }
 
 /// Runs the program.
-#[must_use]
 pub fn main(version: &'static str) -> ExitCode {
     let end = match daemon::cli::parse::<Cli>(version).command {
         Command::Host(command) => return command.run(),

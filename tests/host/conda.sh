@@ -30,14 +30,3 @@ conda_forge() (
     done
     mv files "$folder"
 )
-
-# Puts the Rust project's own build first in PATH, the one that rustup installs. Debian's takes half as long again to compile.
-official_rust() {
-    rust=$cache/rust-1.96.0
-    [ -d "$rust" ] || say "downloading Rust (200 MB) from conda-forge into $rust"
-    # bin and lib, without the manuals.
-    conda_forge "$rust" 0 '[bl]i[nb]' \
-        linux-64/rust-1.96.0-h53717f1_0.conda:d084a53a1ce2cea8d6f9cf45108e516a629118dd3f8fb3113d87d1dcd3eea669 \
-        noarch/rust-std-x86_64-unknown-linux-gnu-1.96.0-h2c6d0dc_0.conda:e8c453fc331eedd6b7a02356d177802a2c03b0bc6490d86c0e63c15ef172d53f &&
-        PATH=$rust/bin:$PATH
-}

@@ -5,11 +5,12 @@ set -eu
 fresh() {
     [ "$(id -u)" = 0 ] || { hand_over; exec_as_root "$root/x" test fresh "$@"; }
     [ $# -gt 0 ] || set -- './x demo' './x test'
-    set_up debootstrap:debootstrap git:git
+    set_up rust debootstrap:debootstrap git:git
     [ -z "$(git status --porcelain)" ] || say 'the work tree has uncommitted changes, which are not tested'
     fresh=$(mktemp -d /var/tmp/gatehouse-fresh.XXXXXX)
     devices=$(stat -c '%n %A %u:%g' /dev/*)
     stage debootstrap bare_root "$fresh/base"
+    stage Rust copy_rust "$fresh/base/usr/local"
     stage clone git clone --quiet --no-hardlinks "$root" "$fresh/base/root/gatehouse"
     same_network "$fresh/base"
     echo "made by ./x test fresh" >"$fresh/base/bare-root"
@@ -40,6 +41,8 @@ bare_root() {
         return 1
     }
 }
+
+copy_rust() { cp -a "$(rustc --print sysroot)/bin" "$(rustc --print sysroot)/lib" "$1"; }
 
 # The way to the registries is the machine's and no part of what is tried: name servers, a proxy, a company's CA.
 # Sources of packages are not taken over: debootstrap's own list stays, as do the default registries of cargo and pip,

@@ -4,7 +4,7 @@ set -eu
 
 hot_code() {
     # shellcheck disable=SC2086
-    set_up cargo-web:rust $NEEDS_BUILD valgrind:valgrind
+    set_up rust $NEEDS_BUILD valgrind:valgrind
     stage 'build for release' build_shipped
     # Sampling would miss what runs only once, and that takes as much memory.
     strip --strip-debug -o "$scratch/router" "$target/release/router"

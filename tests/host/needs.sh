@@ -17,7 +17,7 @@ prepare() {
     needs=$(echo "$1" | tr ' ' '\n' | sort -u | paste -sd ' ')
     shift
     # shellcheck disable=SC2046,SC2086 # lists of words
-    set_up conda-forge:rust $NEEDS_BUILD $(packages_for $needs)
+    set_up rust $NEEDS_BUILD $(packages_for $needs)
     case " $needs " in *' rustfmt '*) check_format ;; esac
     # shellcheck disable=SC2086
     in_background "$root/x" download $needs
@@ -98,13 +98,22 @@ as_root_x() {
     if [ "$(id -u)" = 0 ]; then "$root/x" "$@"; else sudo --preserve-env "$root/x" "$@"; fi
 }
 
+# copy_libraries TARGET_DIRECTORY: copies the builds of other projects' crates, which cargo reuses where they fit.
+copy_libraries() {
+    mkdir -p "$1/debug/build" || return
+    for package in "$target"/debug/build/*; do
+        case ${package##*/} in
+            gatehouse* | nodeguard | provisioner* | router) ;;
+            *) cp -a "$package" "$1/debug/build" || return ;;
+        esac
+    done
+}
+
 # A second build of the node guard, with other BPF instructions: what an upgrade is tested with. The first one's libraries
 # serve it as well: with a test among what is built, cargo wants them with the same features.
 build_other_nodeguard() {
     if [ ! -d "$target/other" ]; then
-        mkdir -p "$target/other/debug/deps"
-        cp -a "$target/debug/.fingerprint" "$target/debug/build" "$target/other/debug"
-        cp -a "$target"/debug/deps/lib* "$target/other/debug/deps"
+        copy_libraries "$target/other" || return
     fi
     ebpf/build.sh other "$target/other.bpf.o" &&
         NODEGUARD_BPF_OBJECT=$target/other.bpf.o cargo build --locked --bin nodeguard --test planes_agree \
@@ -128,10 +137,8 @@ build_release() (
     mkdir -p "$cache" && exec 5>"$release.lock" && flock 5 || return
     [ ! -d "$release" ] || return 0
     rm -rf "$work" "$release.partial"
-    mkdir -p "$work/source" "$work/debug/deps" "$release.partial" || return
-    cp -a "$target/debug/.fingerprint" "$target/debug/build" "$work/debug" && cp -a "$target"/debug/deps/lib* "$work/debug/deps" || return
-    # With today's date, or cargo would take this checkout's own crates for builds of these sources.
-    git archive "$1" | tar --extract --touch --directory "$work/source" && cd "$work/source" || return
+    mkdir -p "$work/source" "$release.partial" && copy_libraries "$work" || return
+    git archive "$1" | tar --extract --directory "$work/source" && cd "$work/source" || return
     shift
     set -- provisioner router nodeguard "$@"
     # This checkout's profile replaces the release's, so that the libraries fit. The test gives them the same features.

@@ -12,18 +12,28 @@ pub fn variable(name: &str) -> String {
     format!("GATEHOUSE_{}", name.to_uppercase().replace('-', "_"))
 }
 
+/// The directory of this program's profile, such as `target/debug`, where cargo puts the binaries.
+///
+/// # Errors
+/// If this program was not built there.
+pub fn profile_directory() -> Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    // A test is PROFILE/build/PACKAGE/HASH/out/TEST, and a binary is PROFILE/BINARY.
+    let is_test = own.parent().is_some_and(|it| it.ends_with("out"));
+    let profile = own.ancestors().nth(if is_test { 5 } else { 1 });
+    profile
+        .map(Path::to_path_buf)
+        .with_context(|| format!("{} is not where cargo builds", own.display()))
+}
+
 /// The folder that cargo builds in, `target` unless somebody named another one.
 ///
 /// # Errors
 /// If this program was not built there.
 pub fn build_folder() -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    // target/debug/deps/TEST or target/release/demo
-    let profile = own.ancestors().skip(1).find(|it| !it.ends_with("deps"));
-    let folder = profile.and_then(Path::parent);
-    folder
-        .map(Path::to_path_buf)
-        .with_context(|| format!("{} is not where cargo builds", own.display()))
+    let mut directory = profile_directory()?;
+    directory.pop();
+    Ok(directory)
 }
 
 /// Where a program of ours is.
@@ -39,21 +49,15 @@ pub fn binary(name: &str) -> Result<PathBuf> {
         }
         return Ok(path);
     }
-    let own = std::env::current_exe()?;
-    // target/debug/deps/TEST or target/release/demo: the program stands in the same profile.
-    let found = own
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .map(|it| it.join(name))
-        .find(|it| it.is_file());
-    found.with_context(|| {
-        format!(
-            "there is no {name} beside {}: build it with `cargo build -p {name}` (or \
-             `--release`), or name one in {variable}",
-            own.display()
-        )
-    })
+    let path = profile_directory()?.join(name);
+    if !path.is_file() {
+        bail!(
+            "{} does not exist: build it with `cargo build --bin {name}` (or `--release`), or \
+             name another binary in {variable}",
+            path.display()
+        );
+    }
+    Ok(path)
 }
 
 /// Whether a binary names neither an interpreter nor a shared library.

@@ -109,7 +109,7 @@ pub(crate) fn template(cell: &Cell) -> Template {
 
 /// RFC 1071, of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks_exact(2);
+    let words = bytes.as_chunks::<2>().0.iter();
     let mut sum: u32 = words
         .map(|it| u32::from(u16::from_be_bytes([it[0], it[1]])))
         .sum();

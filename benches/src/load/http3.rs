@@ -111,7 +111,7 @@ where
 impl Client {
     fn take_request(&self) -> bool {
         self.left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
             .is_ok()
     }
 

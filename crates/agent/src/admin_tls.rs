@@ -25,8 +25,13 @@ pub(crate) fn accept(
 ) -> Result<StreamOwned<ServerConnection, TcpStream>> {
     set_timeout(&socket, HANDSHAKE_TIMEOUT)?;
     let roots = pem::authorities(&fs::read(ca())?)?.roots().clone();
-    let config = ServerConfig::builder()
-        .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::new(roots)).build()?)
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let clients =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+            .build()?;
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(clients)
         .with_single_cert(
             pem::parse_chain(&fs::read(format!("{identity}.crt"))?)?,
             pem::parse_key(&fs::read(format!("{identity}.key"))?)?,

@@ -30,7 +30,6 @@ struct Cli {
 }
 
 /// Runs the agent's own binary.
-#[must_use]
 pub fn main() -> ExitCode {
     Cli::parse().command.run()
 }
@@ -97,7 +96,6 @@ pub enum Command {
 
 impl Command {
     /// Runs it, and prints its error.
-    #[must_use]
     pub fn run(&self) -> ExitCode {
         deletion::set_fallback_log(log_to_journal);
         let (name, result) = match self {

@@ -75,7 +75,9 @@ pub(crate) fn check() -> Result<()> {
 
 pub(crate) fn run() -> Result<()> {
     let read = |name| fs::read(format!("/run/credentials/{UNIT}/{name}"));
-    let tls = ServerConfig::builder()
+    let crypto = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let tls = ServerConfig::builder_with_provider(crypto)
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(
             pem::parse_chain(&read("tls.crt")?)?,

@@ -116,8 +116,13 @@ impl Tls {
             return Ok(same.clone());
         }
         let roots = pem::authorities(&router_ca)?.roots().clone();
-        let config = ServerConfig::builder_with_protocol_versions(&[&rustls::version::TLS13])
-            .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::new(roots)).build()?)
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+                .build()?;
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .with_client_cert_verifier(clients)
             .with_single_cert(
                 pem::parse_chain(&read(&format!("{IDENTITY}.crt"))?)?,
                 pem::parse_key(&read(&format!("{IDENTITY}.key"))?)?,

@@ -284,7 +284,7 @@ async fn serve(
     seen: Arc<Mutex<Vec<Seen>>>,
 ) {
     let mut connections = JoinSet::new();
-    for number in 0.. {
+    for number in 0..usize::MAX {
         let (tcp, _) = listener.accept().await.unwrap();
         let (acceptor, script, seen) = (acceptor.clone(), Arc::clone(&script), Arc::clone(&seen));
         connections.spawn(async move {

@@ -178,7 +178,7 @@ impl Books {
             let word = owner.map_or(0, |&(protocol, port)| {
                 TAKEN | port_index(transport(protocol), port)
             });
-            let written = self.slots.set(u32::from(slot), word, 0);
+            let written = self.slots.set(u32::from(slot), &word, 0);
             written.map_err(|source| write_error(SLOTS, source))?;
         }
         for (index, carried) in moves {
@@ -297,19 +297,19 @@ impl Ledger {
     fn restart_at(&mut self, index: u32, sum: u64) -> Result<(), BpfError> {
         let zeros = nr_cpus()
             .map_err(|(_, error)| error)
-            .and_then(|cpus| PerCpuValues::try_from(vec![0; cpus]));
+            .and_then(|cpus| PerCpuValues::try_from(vec![0; cpus.get() as usize]));
         let zeroed = zeros
             .map_err(MapError::from)
             .and_then(|zeros| self.stats.set(index, zeros, 0));
         zeroed.map_err(|source| write_error(STATS, source))?;
-        let written = self.base.set(index, sum, 0);
+        let written = self.base.set(index, &sum, 0);
         written.map_err(|source| write_error(BASE, source))
     }
 
     fn add_to_base(&mut self, index: u32, sum: u64) -> Result<(), BpfError> {
         let base = self.base.get(&index, 0);
         let base = base.map_err(|source| read_error(BASE, source))?;
-        let written = self.base.set(index, base + sum, 0);
+        let written = self.base.set(index, &(base + sum), 0);
         written.map_err(|source| write_error(BASE, source))
     }
 }

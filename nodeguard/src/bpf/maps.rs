@@ -111,12 +111,12 @@ impl Maps {
         let (gone, written) = difference(&self.image.ports, next);
         let changed = gone.len() + written.len();
         for index in gone {
-            let result = self.ports.set(index, 0, 0);
+            let result = self.ports.set(index, &0, 0);
             result.map_err(|source| write_error(PORTS, source))?;
             self.image.ports.remove(&index);
         }
         for (index, entry) in written {
-            let result = self.ports.set(index, entry, 0);
+            let result = self.ports.set(index, &entry, 0);
             result.map_err(|source| write_error(PORTS, source))?;
             self.image.ports.insert(index, entry);
         }
@@ -131,7 +131,7 @@ impl Maps {
             current.remove(&device);
         }
         for (device, mode) in written {
-            let result = self.uplinks.insert(device, mode, 0);
+            let result = self.uplinks.insert(&device, &mode, 0);
             result.map_err(|source| write_error(UPLINKS, source))?;
             current.insert(device, mode);
         }
@@ -142,12 +142,12 @@ impl Maps {
         let current = &mut self.image.inbound.openings;
         let (gone, written) = difference(current, next);
         for index in gone {
-            let result = self.openings.set(index, 0, 0);
+            let result = self.openings.set(index, &0, 0);
             result.map_err(|source| write_error(OPENINGS, source))?;
             current.remove(&index);
         }
         for (index, word) in written {
-            let result = self.openings.set(index, word, 0);
+            let result = self.openings.set(index, &word, 0);
             result.map_err(|source| write_error(OPENINGS, source))?;
             current.insert(index, word);
         }
@@ -162,12 +162,12 @@ impl Maps {
             match range.base() {
                 IpAddr::V4(base) => {
                     let key = Key::new(length, base.octets());
-                    let result = self.ranges4.insert(&key, flags, 0);
+                    let result = self.ranges4.insert(&key, &flags, 0);
                     result.map_err(|source| write_error(RANGES4, source))?;
                 }
                 IpAddr::V6(base) => {
                     let key = Key::new(length, base.octets());
-                    let result = self.ranges6.insert(&key, flags, 0);
+                    let result = self.ranges6.insert(&key, &flags, 0);
                     result.map_err(|source| write_error(RANGES6, source))?;
                 }
             }
@@ -207,7 +207,7 @@ impl Maps {
                 HAS_RANGES6
             };
         }
-        let result = self.config.set(0, word, 0);
+        let result = self.config.set(0, &word, 0);
         result.map_err(|source| write_error(CONFIG, source))
     }
 }
@@ -223,7 +223,7 @@ impl Prefixes {
             current.remove(&(bits, key));
         }
         for ((bits, key), value) in written {
-            let result = self.0.insert(&Key::new(bits, key), value, 0);
+            let result = self.0.insert(&Key::new(bits, key), &value, 0);
             result.map_err(|source| write_error(INBOUND, source))?;
             current.insert((bits, key), value);
         }
@@ -266,11 +266,11 @@ impl Addresses {
             match address {
                 IpAddr::V4(key) => self
                     .v4
-                    .insert(key.octets(), byte, 0)
+                    .insert(&key.octets(), &byte, 0)
                     .map_err(|source| write_error(self.names.0, source))?,
                 IpAddr::V6(key) => self
                     .v6
-                    .insert(key.octets(), byte, 0)
+                    .insert(&key.octets(), &byte, 0)
                     .map_err(|source| write_error(self.names.1, source))?,
             }
             current.insert(address, byte);

@@ -72,14 +72,10 @@ impl Plane {
 
     fn try_load(pins: &Path) -> Result<Self, BpfError> {
         let pins = Pins::prepare(pins)?;
-        // Nothing here is relocated by type, and reading the kernel's types takes 50 ms.
         let mut loader = EbpfLoader::new();
         // Programs of the next process know what these have seen leave.
         let sources = pins.map("sources");
-        let mut bpf = loader
-            .btf(None)
-            .map_pin_path(SOURCES, sources)
-            .load(OBJECT)?;
+        let mut bpf = loader.map_pin_path(SOURCES, sources).load(OBJECT)?;
         let code = Code::relocate(OBJECT, &bpf)?;
         Ok(Self {
             ingress: code.load_ingress(None)?,

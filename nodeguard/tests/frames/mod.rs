@@ -155,7 +155,9 @@ impl Packet {
 
 fn checksum(header: &[u8]) -> u16 {
     let words = header
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]));
     let mut sum: u32 = words.sum();
     while sum > 0xffff {

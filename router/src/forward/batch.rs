@@ -41,7 +41,7 @@ impl Batched {
             return session.writer().write_vectored(bufs);
         }
         let mut written = 0;
-        let mut record = SmallVec::<[IoSlice<'_>; 4]>::new();
+        let mut record = SmallVec::<IoSlice<'_>, 4>::new();
         let mut record_bytes = 0;
         for mut rest in bufs.iter().map(|buf| &**buf) {
             while !rest.is_empty() {

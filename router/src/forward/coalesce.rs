@@ -124,9 +124,9 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Coalesced<C> {
         loop {
             let waiting = inner.gathered.len();
             let written = {
-                let mut parts: SmallVec<[IoSlice<'_>; 4]> = SmallVec::new();
+                let mut parts: SmallVec<IoSlice<'_>, 4> = SmallVec::new();
                 parts.push(IoSlice::new(&inner.gathered));
-                parts.extend_from_slice(bufs);
+                parts.extend(bufs);
                 ready!(Pin::new(&mut inner.io).poll_write_vectored(cx, &parts))?
             };
             if written == 0 {

@@ -237,7 +237,7 @@ impl Tenant {
 
 fn is_due(next_warning: &AtomicU64, now_seconds: u64) -> bool {
     let next = |due| (due <= now_seconds).then_some(now_seconds + WARNING_INTERVAL);
-    next_warning.fetch_update(Relaxed, Relaxed, next).is_ok()
+    next_warning.try_update(Relaxed, Relaxed, next).is_ok()
 }
 
 impl Drop for Tenant {

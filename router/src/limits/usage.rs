@@ -20,7 +20,7 @@ impl Slots {
     /// Takes a slot unless `limit` are taken.
     pub(crate) fn take(&self, limit: u32) -> bool {
         let next = |taken| (taken < limit).then(|| taken + 1);
-        self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
+        self.0.try_update(Relaxed, Relaxed, next).is_ok()
     }
 
     pub(crate) fn taken(&self) -> u32 {
@@ -49,7 +49,7 @@ impl Rate {
             let full = full.max(now) + interval(per_second);
             (full <= now + SECOND).then_some(full)
         };
-        self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
+        self.0.try_update(Relaxed, Relaxed, next).is_ok()
     }
 
     /// When the bucket is full again.

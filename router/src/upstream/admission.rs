@@ -211,7 +211,7 @@ impl Gate {
         let capacity = budget.endpoints(settings.limits.connections);
         let own = self.own_sockets();
         let next = |used| is_within_share(own, used, capacity).then(|| used + 1);
-        budget.sockets.fetch_update(Relaxed, Relaxed, next).ok()?;
+        budget.sockets.try_update(Relaxed, Relaxed, next).ok()?;
         tenant.sockets.fetch_add(1, Relaxed);
         let owner = self.account.owner().cloned();
         if let Some(owner) = &owner {

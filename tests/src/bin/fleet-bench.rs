@@ -1,7 +1,5 @@
 //! `./x bench fleet`: the broker's latency, memory and health sweep with 100 to 1,000 simulated clusters.
 
-#![expect(clippy::print_stdout, reason = "the table is its output")]
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,7 +1,5 @@
 //! `./x test osb FILE`: schemathesis checks a broker against the OpenAPI file of the Open Service Broker specification.
 
-#![expect(clippy::print_stdout, reason = "the report is its output")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;

@@ -100,7 +100,7 @@ impl Client {
             self.headers,
             body.len()
         ))?;
-        *kept = Some(connection).filter(|_| !response.closes());
+        *kept = (!response.closes()).then_some(connection);
         Ok(response)
     }
 

@@ -65,7 +65,9 @@ impl Api {
         for authority in CertificateDer::pem_file_iter(Path::new(ACCOUNT).join("ca.crt"))? {
             roots.add(authority?)?;
         }
-        let config = ClientConfig::builder()
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
         Ok(Self {

@@ -123,7 +123,7 @@ impl Scene {
 
     /// Names of the programs at the device's tcx ingress, in their order.
     pub(crate) fn at_tcx(&self) -> Vec<(u32, String)> {
-        let query = || SchedClassifier::query_tcx("eth0", TcAttachType::Ingress).unwrap();
+        let query = || SchedClassifier::query_tcx(c"eth0", TcAttachType::Ingress).unwrap();
         let (_, programs) = self.node.namespace.run(query);
         let name = |it: &aya::programs::ProgramInfo| it.name_as_str().unwrap().to_owned();
         programs.iter().map(|it| (it.id(), name(it))).collect()

@@ -119,8 +119,7 @@ fn after_a_panic_nothing_is_left(root: &Root) {
 /// The harness itself is killed: a process of its own that holds a host.
 fn after_sigkill_nothing_is_left() {
     let folder = Folder::new("hold").unwrap();
-    let own = std::env::current_exe().unwrap();
-    let mut command = Command::new(own.ancestors().nth(2).unwrap().join("boot-host"));
+    let mut command = Command::new(harness::program::binary("boot-host").unwrap());
     command.args(["hold", "three"]);
     let mut harness = Process::start("hold", command, None, folder.path()).unwrap();
     let pid = harness.pid();

@@ -128,7 +128,9 @@ impl Provider {
     }
 
     fn tls(&self) -> Result<ClientConfig> {
-        let builder = ClientConfig::builder();
+        let crypto = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let builder =
+            ClientConfig::builder_with_provider(crypto).with_safe_default_protocol_versions()?;
         let Some(ca) = &self.ca else {
             return Ok(builder
                 .with_root_certificates(pem::system_authorities()?)

@@ -143,10 +143,9 @@ impl World {
                 .failed
                 .get(&it.node)
                 .filter(|it| known.contains(it))?;
-            Some((&record.tenant, *time)).filter(|_| {
-                it.seen_down
-                    .is_some_and(|it| it < task.started.saturating_add_signed(-self.skew))
-            })
+            it.seen_down
+                .is_some_and(|it| it < task.started.saturating_add_signed(-self.skew))
+                .then_some((&record.tenant, *time))
         };
         let is_outage = |(tenant, own): (&String, u64)| {
             let others = self

@@ -64,11 +64,11 @@ impl AuditFiles {
 
 fn ends_within_a_line(path: &Path) -> io::Result<bool> {
     let file = File::open(path)?;
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if let Some(offset) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last, offset)?;
     }
-    Ok(last != [b'\n'])
+    Ok(last != *b"\n")
 }
 
 #[cfg(test)]

@@ -213,7 +213,7 @@ fn count(rate: &Rate, most: u32, interval: Duration) -> Result<(), Exceeded> {
 
 fn take(places: &AtomicU32, most: u32) -> bool {
     let more = |taken| (taken < most).then_some(taken + 1);
-    places.fetch_update(Relaxed, Relaxed, more).is_ok()
+    places.try_update(Relaxed, Relaxed, more).is_ok()
 }
 
 /// Whether nothing was counted lately, and so nothing is lost without it.

@@ -236,7 +236,7 @@ fn listing(
             start.as_ref().map(String::as_str),
             end.as_ref().map(String::as_str),
         );
-        for entry in keys.range::<&str>(bounds)? {
+        for entry in keys.range(bounds)? {
             let (key, record) = entry?;
             let (created, modified, lease, value) = record.value();
             let value = if with_values { value } else { &[] };
@@ -399,7 +399,7 @@ fn open_database(path: &Path) -> Result<Database, DatabaseError> {
         .set_cache_size(CACHE_BYTES)
         // Else redb trusts the file, and panics when it comes across the damage.
         .set_check_integrity_on_open(true)
-        .create_with_backend(FileBackend::new(file)?)
+        .create_with_backend(FileBackend::new(file))
 }
 
 fn failed(path: &Path, reason: &dyn std::fmt::Display) -> StoreError {

@@ -62,7 +62,7 @@ impl Linkage {
             let strings = sections.strings(endian, data, link)?;
             while let Some((_, mut versions)) = files.next()? {
                 while let Some(version) = versions.next()? {
-                    if version.vna_flags.get(endian) & elf::VER_FLG_WEAK == 0 {
+                    if !version.vna_flags.get(endian).contains(elf::VER_FLG_WEAK) {
                         let name = text(version.name(endian, strings)?);
                         glibc = glibc.max(name.strip_prefix("GLIBC_").and_then(stack::numbers));
                     }

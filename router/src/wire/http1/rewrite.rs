@@ -306,7 +306,7 @@ impl<'b> ResponseHead<'_, 'b> {
     }
 }
 
-type Values<'a> = SmallVec<[&'a [u8]; 4]>;
+type Values<'a> = SmallVec<&'a [u8], 4>;
 
 /// What a trusted peer says about the way so far.
 #[derive(Default)]
@@ -338,11 +338,11 @@ impl<'a> Way<'a> {
     /// Writes the way with ourselves at its end: X-Forwarded-* and Forwarded (RFC 7239).
     #[inline]
     fn write<S: FieldSink>(&self, fwd: &Forwarding<'_>, sink: &mut S) {
-        let mut value: SmallVec<[u8; 256]> = SmallVec::new();
+        let mut value: SmallVec<u8, 256> = SmallVec::new();
         let client = ClientText::new(fwd.client);
 
         append_list(&mut value, &self.forwarded_for);
-        value.extend_from_slice(client.bytes());
+        value.extend(client.bytes());
         sink.field(b"X-Forwarded-For", &value);
         if !self.has_proto {
             sink.field(b"X-Forwarded-Proto", b"https");
@@ -372,16 +372,16 @@ impl<'a> Way<'a> {
             fwd.host.as_bytes(),
             b"\";proto=https",
         ] {
-            value.extend_from_slice(part);
+            value.extend(part);
         }
         sink.field(b"Forwarded", &value);
     }
 }
 
-fn append_list(out: &mut SmallVec<[u8; 256]>, values: &[&[u8]]) {
+fn append_list(out: &mut SmallVec<u8, 256>, values: &[&[u8]]) {
     for value in values.iter().filter(|value| !value.is_empty()) {
-        out.extend_from_slice(value);
-        out.extend_from_slice(b", ");
+        out.extend(*value);
+        out.extend(b", ");
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct Opened([bool; 4]);
 /// Reads one of a client's unidirectional streams. The router needs nothing from them, and only checks them.
 #[derive(Default)]
 pub(crate) struct Unidirectional {
-    type_bytes: SmallVec<[u8; 8]>,
+    type_bytes: SmallVec<u8, 8>,
     kind: Option<u64>,
     frames: Frames,
     has_settings: bool,

@@ -29,7 +29,7 @@ pub(super) enum Frame {
 /// The position in one stream.
 #[derive(Default)]
 pub(super) struct Frames {
-    header: SmallVec<[u8; 16]>,
+    header: SmallVec<u8, 16>,
     /// The type of the current frame, and how much of its payload is missing.
     current: Option<(u64, u64)>,
     payload: Vec<u8>,

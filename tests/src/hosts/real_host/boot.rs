@@ -75,7 +75,7 @@ impl Plan {
         let [role, lower, disk, name, cgroup, volumes @ ..] = arguments else {
             bail!("boot-host is started by the harness of real hosts and by nobody else");
         };
-        let volumes = volumes.chunks_exact(2);
+        let volumes = volumes.as_chunks::<2>().0.iter();
         let plan = Self {
             lower: lower.into(),
             disk: disk.into(),
@@ -129,7 +129,6 @@ impl End {
 }
 
 /// `main` of the program `boot-host`.
-#[must_use]
 pub fn boot_host(arguments: &[String]) -> ExitCode {
     if let [role, name] = arguments
         && role == "hold"

@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
 use super::PATIENCE;
 use super::boot::Plan;
@@ -24,7 +24,7 @@ pub(crate) struct Power {
 impl Power {
     /// Returns as soon as systemd is the host's pid 1.
     pub(crate) fn on(plan: &Plan, boot: u32, host: &Host) -> Result<Self> {
-        let mut command = Command::new(program()?);
+        let mut command = Command::new(crate::program::binary("boot-host")?);
         command.args(plan.arguments("supervise"));
         let label = format!("boot-{boot}");
         let inside = Some(&host.namespace);
@@ -63,15 +63,6 @@ impl Power {
             .args(environment)
             .args(command)
     }
-}
-
-/// Where the program `boot-host` is: built by cargo with every test of this crate.
-fn program() -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let mut folders = own.ancestors().skip(1).take(2);
-    folders
-        .find_map(|folder| Some(folder.join("boot-host")).filter(|it| it.is_file()))
-        .with_context(|| format!("there is no boot-host beside {}: build it", own.display()))
 }
 
 /// The namespaces of a supervisor's host, once its first process is systemd and so is certain to
