@@ -94,17 +94,20 @@ pub(crate) fn memory_folder() -> PathBuf {
 }
 
 fn certificate() -> Result<(String, String, CertifiedIssuer<'static, KeyPair>)> {
-    // KeyPair::generate makes ECDSA P-256, as Let's Encrypt clients do by default.
+    // ECDSA P-256, the default of most ACME clients.
     let mut authority = CertificateParams::default();
     authority
         .distinguished_name
         .push(DnType::CommonName, "Gatehouse bench authority");
     authority.is_ca = IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
-    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
+    let authority = CertifiedIssuer::self_signed(
+        authority,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    )?;
     let mut leaf = CertificateParams::new(vec![HOST.to_owned(), HOSTS.to_owned()])?;
     leaf.extended_key_usages
         .push(ExtendedKeyUsagePurpose::ServerAuth);
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let leaf = leaf.signed_by(&key, &authority)?;
     Ok((leaf.pem(), key.serialize_pem(), authority))
 }

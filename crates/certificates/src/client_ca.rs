@@ -65,7 +65,7 @@ impl ClientCaSecret {
     pub fn issue(&self, tenant: &str, now: SystemTime) -> Result<Pair, rcgen::Error> {
         let now = OffsetDateTime::from(now);
         let (ca, ca_key) = self.derive(tenant)?;
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(now - VALIDITY, now + VALIDITY)?;
         params
             .distinguished_name

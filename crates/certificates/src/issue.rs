@@ -92,7 +92,7 @@ fn self_signed(
     path_length: u8,
     now: OffsetDateTime,
 ) -> Result<Pair, rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = params(now, now + AUTHORITY)?;
     params
         .distinguished_name
@@ -160,7 +160,7 @@ impl Signer {
         common_name: &str,
         now: OffsetDateTime,
     ) -> Result<Pair, rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(now, self.ends.min(now + LEAF))?;
         params.use_authority_key_identifier_extension = true;
         may_sign(&mut params, common_name, 0);
@@ -196,7 +196,7 @@ impl Signer {
         now: OffsetDateTime,
         expiry: OffsetDateTime,
     ) -> Result<Pair, rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(now, expiry)?;
         if let Some(organization) = subject.organization {
             params

@@ -177,7 +177,7 @@ mod tests {
         params.not_after = date_time_ymd(2030, 1, 1);
         change(&mut params);
         params
-            .self_signed(&KeyPair::generate().unwrap())
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
             .unwrap()
             .pem()
     }

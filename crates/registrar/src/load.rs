@@ -250,7 +250,9 @@ routes:
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         let (one, two) = (certificate(), certificate());
-        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         let joined = [&*one, &key, &two].map(str::trim_end).concat();
         fs::write(path("joined.pem"), joined).unwrap();
         assert_eq!(
@@ -330,7 +332,10 @@ routes:
         fs::write(path("token"), scripted::token(2)).unwrap();
         let other = load(&path("registrar.yaml")).unwrap();
         assert_ne!(loaded.credentials, other.credentials);
-        let (chain, key) = (certificate(), rcgen::KeyPair::generate().unwrap());
+        let (chain, key) = (
+            certificate(),
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         fs::write(path("own.crt"), chain).unwrap();
         fs::write(path("own.key"), key.serialize_pem()).unwrap();
         fs::set_permissions(path("own.key"), fs::Permissions::from_mode(0o600)).unwrap();

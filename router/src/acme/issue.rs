@@ -189,7 +189,7 @@ impl Attempt<'_> {
                 (account.order(url).await?, key)
             }
             None => {
-                let key = KeyPair::generate()
+                let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
                     .map_err(AcmeError::other)?
                     .serialize_pem();
                 let sealed = context.keys.seal(&wanted.name, key.as_bytes())?;

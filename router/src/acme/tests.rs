@@ -308,7 +308,7 @@ fn an_expired_certificate_does_not_hide_a_wildcard() {
     ] {
         let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = key.serialize_pem() + &params.self_signed(&key).unwrap().pem();
         cache.save(name, Some(pem.as_bytes()));
     }

@@ -52,7 +52,7 @@ impl Challenges {
         let mut params = CertificateParams::new([name.to_owned()])?;
         let proof = digest(&SHA256, key_authorization.as_bytes());
         params.custom_extensions = vec![CustomExtension::new_acme_identifier(proof.as_ref())];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.self_signed(&key)?.der().clone();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());

@@ -204,8 +204,7 @@ fn a_failing_unit_is_named_with_the_end_of_the_journal() {
 
 #[test]
 fn systemd_is_not_executed_in_a_root_that_is_not_a_hosts() {
-    let program = std::env::current_exe().unwrap();
-    let visible = program.ancestors().nth(2).unwrap().join("boot-host");
+    let visible = harness::program::binary("boot-host").unwrap();
     for (path, reason) in [
         ("/gatehouse-host-root", "does not bear the marker"),
         (visible.to_str().unwrap(), "of the machine is visible"),

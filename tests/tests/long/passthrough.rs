@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// Has the cluster sign a client certificate for the user `jane`, and returns kubectl's arguments for it.
 fn client_certificate(site: &Site, admin: &Person) -> [&'static str; 3] {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut subject = rcgen::CertificateParams::default();
     subject
         .distinguished_name

@@ -57,7 +57,7 @@ fn write_backup(directory: &Path, snapshot: &[u8]) {
     append("backup.json", manifest.to_string().as_bytes());
     append("cluster.yaml", b"");
     let (key, mut ca) = (
-        rcgen::KeyPair::generate().unwrap(),
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
         rcgen::CertificateParams::default(),
     );
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

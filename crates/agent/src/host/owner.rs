@@ -101,7 +101,9 @@ mod tests {
         params
             .distinguished_name
             .push(DnType::OrganizationName, "acme");
-        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let certificate = params
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
         write(layout::shared(ca), &certificate.pem());
         assert_eq!(accepted(), [true, true, false]);
         write(&identity::path(), "{ damaged");

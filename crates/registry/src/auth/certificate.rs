@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     fn certificate(names: &[SanType]) -> CertificateDer<'static> {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.subject_alt_names = names.to_vec();
         params.not_after = date_time_ymd(2040, 1, 1);

@@ -286,7 +286,7 @@ mod tests {
             params.distinguished_name.push(DnType::CommonName, name);
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.serial_number = Some(SerialNumber::from(77));
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let certificate = match above {
                 None => params.self_signed(&key),
                 Some(above) => params.signed_by(&key, &above.issuer),
@@ -306,7 +306,7 @@ mod tests {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             let uris = vec!["http://ca.test/all.crl".to_owned()];
             params.crl_distribution_points = vec![CrlDistributionPoint { uris }];
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             params.signed_by(&key, &self.issuer).unwrap().der().clone()
         }
 

@@ -36,7 +36,7 @@ fn from_another_ca(directory: &Directory, pair: &str, names: &[&str]) {
 
 fn self_signed(directory: &Directory, pair: &str, names: &[&str]) {
     let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let params = CertificateParams::new(names).expect("names");
     let chain = params.self_signed(&key).expect("a certificate").pem();
     write(directory, pair, &chain, &key.serialize_pem());

@@ -135,7 +135,7 @@ mod tests {
         params
             .distinguished_name
             .push(DnType::CommonName, "authority");
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         (pem, Issuer::new(params, key))
     }
@@ -163,14 +163,16 @@ mod tests {
             .distinguished_name
             .push(DnType::OrganizationName, "system:masters");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let own = params.signed_by(&key, &issuer).unwrap();
         write("/pki/etcd.v1.crt", &own.pem());
         write("/pki/etcd.v1.key", &key.serialize_pem());
         write("/pki/other.crt", &own.pem());
         write(
             "/pki/other.key",
-            &KeyPair::generate().unwrap().serialize_pem(),
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .unwrap()
+                .serialize_pem(),
         );
         let stems = ["/pki/etcd.v1", "/pki/other", "/pki/none"].map(str::to_owned);
         let facts = look(&tree, &stems).unwrap();
