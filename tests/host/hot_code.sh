@@ -19,8 +19,10 @@ SCRIPT
     finish
 }
 
-# Without the hashes and AWS-LC's version, which change with the dependencies.
+# Wildcards replace what changes with the dependencies: the hashes of crates, the back references of Rust's v0 mangling, whose
+# offsets depend on the lengths of those hashes, and AWS-LC's version.
 function_patterns() {
-    sed -n 's/^fn=\([A-Za-z_][A-Za-z0-9_$.]*\)$/\1/p' "$@" |
-        sed 's/17h[0-9a-f]\{16\}E.*/17h/; s/^aws_lc_[0-9_]*/aws_lc_*_/' | cut -c 1-80 | LC_ALL=C sort -u
+    sed -n 's/^fn=\([A-Za-z_][A-Za-z0-9_$]*\)[.0-9a-z]*$/\1/p' "$@" |
+        sed -E '/^_R/ { s/Cs[0-9A-Za-z]{8,11}_/Cs*_/g; s/B[0-9A-Za-z]{0,2}_/B*_/g; }; s/aws_lc_[0-9_]*/aws_lc_*_/' |
+        cut -c 1-160 | LC_ALL=C sort -u
 }
