@@ -1,7 +1,5 @@
 //! Backups and restores against a store that fails: a model of one at length, and restic with a real S3 server.
 
-#![expect(clippy::print_stdout, reason = "it reports its figures")]
-
 mod relay;
 
 use std::rc::Rc;

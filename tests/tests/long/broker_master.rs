@@ -1,7 +1,5 @@
 //! An ordered cluster keeps its data while it loses a master for good and a worker for a while. Needs root.
 
-#![expect(clippy::print_stdout, reason = "it reports its figures")]
-
 use std::time::Instant;
 
 use harness::checks::Checks;

@@ -1,7 +1,5 @@
 //! The broker's seeded simulations, at length.
 
-#![expect(clippy::print_stdout, reason = "it reports its figures")]
-
 use std::ops::Range;
 
 fn run(seeds: Range<u64>) {
