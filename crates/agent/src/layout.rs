@@ -8,6 +8,8 @@ pub const STORE: &str = "/opt/gatehouse/store";
 pub const BIN: &str = "/opt/gatehouse/bin";
 /// The folder of what the provisioner knows of a host: its receipt.
 pub const STATE: &str = "/var/lib/gatehouse";
+/// The record of valid and revoked credentials. It is written without the lock, and so is not in the receipt.
+pub const CREDENTIALS: &str = "/var/lib/gatehouse/credentials";
 /// The directory with the volumes' images and their mount points.
 pub const VOLUME_ROOT: &str = "/var/lib/gatehouse-storage";
 /// The directory with the static volumes of the setting `volumes`.

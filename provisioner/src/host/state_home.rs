@@ -48,6 +48,11 @@ impl StateDirectory {
         self.path.join(format!("{name}.{id}.hosts.json"))
     }
 
+    /// This machine's record of a cluster's valid and revoked credentials. It outlasts the cluster's hosts.
+    pub(crate) fn credentials(&self, cluster: &str) -> PathBuf {
+        self.path.join(format!("{cluster}.credentials"))
+    }
+
     pub(crate) fn checked(&self) -> Checked {
         Checked::at(self.checksums.clone())
     }

@@ -17,7 +17,7 @@ use self::assessment::assess;
 use self::execution::update_peer_lists;
 pub(super) use self::stage::Rotation;
 use self::stage::StageProgress;
-use super::credentials::Revoked;
+use super::credentials::purge::Purge;
 use super::{Departures, platform};
 use crate::checks::health;
 use crate::execution::Setbacks;
@@ -118,7 +118,7 @@ pub(super) struct Reconciler<'a> {
     /// Workers that could not be reached or locked. Every stage skips them, and retries the workers that an earlier stage skipped.
     unavailable: BTreeMap<String, String>,
     /// Credentials in restored data that have yet to be deleted.
-    pub(super) revoked: Option<&'a Revoked>,
+    pub(super) purge: Option<&'a Purge<'a>>,
     /// Selects the steps of a stage that only prepares a later one.
     only: Option<fn(&Step) -> bool>,
 }
@@ -161,7 +161,7 @@ impl<'a> Reconciler<'a> {
     pub(super) fn new(wanted: &'a Wanted, options: ApplyOptions, site: Site<'a>) -> Self {
         Self {
             unavailable: site.skipped(),
-            revoked: None,
+            purge: None,
             only: None,
             site,
             wanted,

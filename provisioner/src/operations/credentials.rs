@@ -5,6 +5,8 @@
 
 pub(crate) mod accounts;
 pub(crate) mod kubeconfig;
+pub(crate) mod ledger;
+pub(crate) mod purge;
 
 use std::time::{Duration, SystemTime};
 
@@ -19,6 +21,7 @@ pub use self::accounts::Held;
 use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::error::Error;
+use crate::model::target::Target;
 
 /// Kubernetes issues no shorter ones.
 const SHORTEST: Duration = Duration::from_secs(10 * 60);
@@ -125,7 +128,7 @@ pub fn list(spec: &ClusterSpec, environment: &Environment<'_>) -> Result<Vec<Hel
     Ok(accounts::list(&Site::reach_masters(spec, environment)?)?)
 }
 
-/// Revokes a credential. Returns whether it existed.
+/// Revokes a credential, so that no restore brings it back. Returns whether it existed.
 ///
 /// # Errors
 /// If the name is invalid, or the API cannot be used.
@@ -136,16 +139,29 @@ pub fn revoke(
 ) -> Result<bool, Error> {
     check_name(name)
         .map_err(|reason| Error::Invalid(format!("the credential's name: {reason}")))?;
-    Ok(accounts::revoke(
-        name,
-        &Site::reach_masters(spec, environment)?,
-    )?)
+    let mut site = Site::reach_masters(spec, environment)?;
+    // Once the account is deleted, a repeated command could not find its UID.
+    let ledger = accounts::observe(&site, Some(name))?;
+    ledger.write(&site);
+    let existed = accounts::revoke(name, &site)?;
+    // Workers outlast the loss of the masters. An ordered cluster has no copy on another machine, so it then keeps no credential.
+    if existed && matches!(environment.target, Target::Cluster) && !spec.workers.is_empty() {
+        site.add_workers()?;
+        ledger.write(&site);
+    }
+    Ok(existed)
 }
 
 /// `ca`: the PEM that the kubeconfig trusts.
 fn issue(site: &Site<'_>, access: &Access, ca: Option<&str>) -> Result<Credential> {
     let now = rfc3339_seconds(SystemTime::now());
     let issued = accounts::create(access, &now, site)?;
+    if !accounts::is_binding(site, &access.name) {
+        // The credential works in any case. Without an entry, a restore may leave it out.
+        accounts::observe(site, None)
+            .unwrap_or_default()
+            .write(site);
+    }
     Ok(Credential {
         kubeconfig: kubeconfig::text(site.spec, ca, access, &issued.token),
         token: issued.token,

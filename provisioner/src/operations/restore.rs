@@ -26,6 +26,8 @@ pub use self::claims::{ClaimRestore, restore_claims};
 pub use self::volumes::RestoredVolumes;
 use super::Departures;
 use super::apply::{ApplyOptions, Reconciler, Rotation, report_unfinished_run};
+use super::credentials::ledger::Ledger;
+use super::credentials::purge::Purge;
 use super::credentials::{Revoked, accounts};
 use crate::backup::archive::{self, Backup};
 use crate::backup::trial;
@@ -54,7 +56,8 @@ pub struct RestoreOptions<'a> {
     pub departures: Departures,
     /// Do not [verify](super::backup::verify) the backup on this machine first.
     pub skip_verify: bool,
-    /// Credentials to delete from the restored data before the API servers start.
+    /// Further credentials to delete from the restored data before the API servers start. Those that were
+    /// [revoked](super::credentials::revoke) are always deleted.
     pub revoked: Option<&'a Revoked>,
     /// Which volumes get the backup's data.
     pub volumes: RestoredVolumes,
@@ -185,16 +188,21 @@ pub(crate) fn restore_with(
             false => "etcdctl",
         },
     };
+    let ledger = known_credentials(&site, &view).context("nothing was changed")?;
     replace_etcd(&restore, &view, &source)?;
+    let is_from_backup = !matches!(restore::uncorrected_since(&site), Ok(None));
+    let purge = Purge {
+        revoked: options.revoked,
+        ledger: is_from_backup.then_some(ledger),
+    };
     environment.notice("The masters have etcd's data. Starting the cluster:");
     report_unfinished_run(wanted, environment);
-    let revoked = options.revoked;
     let options = ApplyOptions {
         departures,
         ..ApplyOptions::default()
     };
     let mut reconciler = Reconciler::new(wanted, options, site);
-    reconciler.revoked = revoked;
+    reconciler.purge = Some(&purge);
     let mut uncorrected = None;
     let end = start_api(&mut reconciler, &volumes, has_workers).and_then(|left| {
         uncorrected = left;
@@ -206,10 +214,7 @@ pub(crate) fn restore_with(
         if !rolls_back {
             start(&reconciler.site);
         }
-        if let Some(Err(cause)) = reconciler
-            .revoked
-            .map(|it| accounts::purge(&reconciler.site, it))
-        {
+        if let Some(Err(cause)) = reconciler.purge.map(|it| it.run(&reconciler.site)) {
             let advice = format!(
                 "revoked credentials may be valid again ({cause:#}): run the restore again"
             );
@@ -251,6 +256,17 @@ pub(crate) fn abandons_quorum(options: &RestoreOptions<'_>) -> Result<bool, Erro
         &masters,
         &options.departures.abandon,
     ))
+}
+
+/// What is recorded of the credentials. Those of a cluster that still runs are recorded first, since an earlier release has not.
+fn known_credentials(site: &Site<'_>, view: &View<'_>) -> Result<Ledger> {
+    if view.cluster.api_master.is_some() {
+        // The objects that are about to be replaced may be broken.
+        accounts::observe(site, None)
+            .unwrap_or_default()
+            .write(site);
+    }
+    Ledger::read(site)
 }
 
 /// The masters that the cluster had before this restore.

@@ -48,6 +48,17 @@ fn is_as_it_was(site: &Site, person: &Person) {
     site.provision(&["plan"], 0).unwrap();
 }
 
+/// The credential `jane` is in the backup, and was revoked afterwards.
+fn is_revoked(site: &Site, holder: &Person) {
+    let refusal = holder
+        .try_kubectl(&["get", "--raw=/api/v1/nodes"], "")
+        .unwrap()
+        .stderr;
+    assert!(refusal.contains("logged in"), "{refusal}");
+    let listed = site.provision(&["credentials", "list"], 0).unwrap().stdout;
+    assert!(!listed.contains("jane"), "{listed}");
+}
+
 /// etcd's revision, as clients of the API see it.
 fn revision(site: &Site) -> u64 {
     let list = site.kubectl("m1", &["get", "--raw", "/api/v1/namespaces"]);
@@ -125,6 +136,10 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     ];
     person.kubectl(&word).unwrap();
     person.kubectl(&["create", "configmap", "kept"]).unwrap();
+    let create = ["credentials", "create", "jane", "--expires=1d"];
+    let jane = site
+        .given("jane", &create, "acme-7", Release::Newer)
+        .unwrap();
 
     site.make_backup_key().unwrap();
     let to = ["--recipients", "backup.pub", "--output", "acme-7.backup"];
@@ -137,10 +152,13 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     person.kubectl(&["create", "configmap", "later"]).unwrap();
     person.kubectl(&["delete", "configmap", "kept"]).unwrap();
     person.kubectl(&["delete", "secret", "kept"]).unwrap();
+    site.provision(&["credentials", "revoke", "jane"], 0)
+        .unwrap();
     let backup = ["acme-7.backup", "--identity", "backup.key"];
     let restore = [&["restore", "--yes"], &backup[..]].concat();
     site.provision(&restore, 0).unwrap();
     is_as_it_was(&site, &person);
+    checks.run(|| is_revoked(&site, &jane));
     let left = site
         .host("m1")
         .succeed(&["ls", "/opt/gatehouse/store", "/var/lib/gatehouse"]);
@@ -163,5 +181,6 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     site.provision(&restore, 0).unwrap();
     assert!(revision(&site) > seen);
     is_as_it_was(&site, &person);
+    checks.run(|| is_revoked(&site, &jane));
     site.verify().unwrap();
 }

@@ -148,6 +148,10 @@ pub(crate) fn leave_no_trace(tree: &Tree) {
 
 /// The receipt goes last.
 fn forget(tree: &Tree) -> anyhow::Result<()> {
+    let credentials = tree.at(layout::CREDENTIALS)?;
+    if credentials.is_dir() {
+        fs::remove_dir_all(credentials)?;
+    }
     tree::remove_file(&tree.at(&receipt::path())?)?;
     files::remove_folder(tree, layout::STATE);
     remove_own_folders(tree);

@@ -103,6 +103,7 @@ impl Api {
                 }
                 self.objects.push(object.clone());
             }
+            Call::Command(line) => assert_eq!(line[3], agent::layout::CREDENTIALS),
             Call::Patch(path, object) => self.find(path).unwrap().clone_from(object),
             Call::DeleteCollection { path, labels } => self
                 .objects

@@ -152,7 +152,15 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
         revoked,
     };
     let command = Cli::from_arg_matches(&matches)?.command;
-    match (execute(command, Scope::Ordered(&ordered)), user) {
+    let result = execute(command, Scope::Ordered(&ordered));
+    // A binding that the broker takes for valid would return with a restore on new masters.
+    if let (["credentials", "revoke", .., name], Ok(_)) = (&words[..], &result)
+        && let Some(id) = ordered.bindings.get(*name)
+    {
+        let cluster = ordered.target.name.clone();
+        client.unbind(&BindingSelection::Cluster(cluster, Some(id.clone())))?;
+    }
+    match (result, user) {
         (Err(error), Some(user)) if format!("{error:#}").contains("Permission denied (os") => {
             bail!(
                 "{error:#}\nThe command runs as {user}: use a path that this user can access, or redirect standard output"

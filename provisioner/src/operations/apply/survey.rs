@@ -12,7 +12,6 @@ use crate::model::error::Error;
 use crate::model::pki::rotation;
 use crate::model::plan::{View, isolation};
 use crate::model::target::Remedy;
-use crate::operations::credentials::accounts;
 use crate::phases::etcd::{self, defragment::Defragmentation};
 use crate::planning::survey::Found;
 
@@ -54,11 +53,11 @@ impl<'a> Reconciler<'a> {
             return Ok(None);
         }
         // A round that starts a stopped etcd ends there, so no API server has accepted the revoked credentials yet.
-        if let Some(revoked) = self.revoked
+        if let Some(purge) = self.purge
             && view.cluster.etcd.members().is_some()
         {
-            accounts::purge(site, revoked)?;
-            self.revoked = None;
+            purge.run(site)?;
+            self.purge = None;
         }
         let keys = KeyStore::of(&view);
         // The rounds that start etcd or switch WireGuard would not distribute the new keys.

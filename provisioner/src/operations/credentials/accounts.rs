@@ -4,21 +4,25 @@
 //! each start of kubectl takes seconds.
 
 use std::fmt::Display;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, Error, bail};
+use anyhow::{Error, bail};
+use broker::model::record::Binding;
+use daemon::timestamp::rfc3339_seconds;
 use serde_json::{Value, json};
 
-use super::{Access, Revoked};
+use super::Access;
+use super::ledger::Ledger;
 use crate::host::site::{Site, Token};
 use crate::model::kube::{self, Data};
+use crate::model::target::Target;
 
 /// Where the accounts of credentials are.
-const NAMESPACE: &str = "gatehouse-credentials";
+pub(super) const NAMESPACE: &str = "gatehouse-credentials";
 /// Label of everything that belongs to a credential; its value is the credential's name.
-const LABEL: &str = "gatehouse/credential";
+pub(super) const LABEL: &str = "gatehouse/credential";
 /// Precedes a credential's name in that of its role binding.
-const BINDING_PREFIX: &str = "gatehouse-credential-";
+pub(super) const BINDING_PREFIX: &str = "gatehouse-credential-";
 /// Annotations of an account, for `list`.
 const ROLE: &str = "gatehouse/role";
 const FOR_NAMESPACE: &str = "gatehouse/namespace";
@@ -109,35 +113,36 @@ pub(crate) fn revoke(name: &str, site: &Site<'_>) -> anyhow::Result<bool> {
     Ok(existed)
 }
 
-/// Deletes credentials from etcd itself, so that no API server has to run and no webhook can object.
-pub(crate) fn purge(site: &Site<'_>, revoked: &Revoked) -> anyhow::Result<()> {
-    let master = site.masters().next().context("there is no master")?;
-    // A cancelled restore has brought the credentials back too.
-    let wait = site
-        .poll(master, "an etcd quorum", Duration::from_secs(60))
-        .ignoring_cancellation();
-    wait.retry(|| site.etcd(master).run(&["get", "health"]))??;
-    for (directory, prefix) in [
-        (format!("/registry/serviceaccounts/{NAMESPACE}/"), ""),
-        ("/registry/clusterrolebindings/".to_owned(), BINDING_PREFIX),
-        ("/registry/rolebindings/".to_owned(), BINDING_PREFIX),
-    ] {
-        let keys = site
-            .etcd(master)
-            .run(&["get", "--prefix", "--keys-only", &directory])?;
-        for key in keys.lines().filter(|it| it.starts_with(&directory)) {
-            let name = key
-                .rsplit('/')
-                .next()
-                .and_then(|it| it.strip_prefix(prefix));
-            if name.is_some_and(|name| {
-                name.starts_with(revoked.prefix) && revoked.except.iter().all(|it| it != name)
-            }) {
-                site.etcd(master).run(&["del", key])?;
-            }
-        }
+/// The running cluster's credentials as entries of the ledger, with the one of this name as revoked.
+///
+/// The broker knows which of its bindings are valid, so only their revocation is recorded, and only if they have not expired.
+pub(crate) fn observe(site: &Site<'_>, revoked: Option<&str>) -> anyhow::Result<Ledger> {
+    let now = rfc3339_seconds(SystemTime::now());
+    let mut ledger = Ledger::default();
+    for Data { metadata, .. } in objects(site)? {
+        let is_binding = is_binding(site, &metadata.name);
+        let has_expired = metadata
+            .annotations
+            .get(EXPIRES)
+            .is_none_or(|it| *it <= now);
+        match revoked == Some(&metadata.name) {
+            true if !(is_binding && has_expired) => ledger.revoked.insert(metadata.uid),
+            false if !is_binding => ledger.valid.insert(metadata.uid),
+            _ => false,
+        };
     }
-    Ok(())
+    Ok(ledger)
+}
+
+/// Whether the credential of this name belongs to a service binding.
+pub(super) fn is_binding(site: &Site<'_>, name: &str) -> bool {
+    matches!(site.environment.target, Target::Ordered(_))
+        && name.starts_with(Binding::CREDENTIAL_PREFIX)
+}
+
+fn objects(site: &Site<'_>) -> anyhow::Result<Vec<Data>> {
+    site.kube()
+        .list(&kube::objects(ACCOUNTS).namespace(NAMESPACE).label(LABEL))
 }
 
 fn account(access: &Access, expires: Option<&str>) -> Value {
@@ -194,9 +199,6 @@ pub struct Held {
 }
 
 pub(crate) fn list(site: &Site<'_>) -> anyhow::Result<Vec<Held>> {
-    let accounts = site
-        .kube()
-        .list(&kube::objects(ACCOUNTS).namespace(NAMESPACE).label(LABEL))?;
     let held = |Data { metadata, .. }| {
         let note = |key: &str| metadata.annotations.get(key).cloned().unwrap_or_default();
         Held {
@@ -206,5 +208,5 @@ pub(crate) fn list(site: &Site<'_>) -> anyhow::Result<Vec<Held>> {
             expires: note(EXPIRES),
         }
     };
-    Ok(accounts.into_iter().map(held).collect())
+    Ok(objects(site)?.into_iter().map(held).collect())
 }
