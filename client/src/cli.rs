@@ -153,6 +153,14 @@ pub(crate) enum Command {
     /// Manage the tokens with which pipelines log in
     #[command(subcommand)]
     ApiToken(ApiToken),
+    /// Revoke the API tokens and credentials that a person has created
+    Offboard {
+        /// The person, as `credential list` and `api-token list` show their creators
+        person: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Print a short-lived token for kubectl, which runs this command by itself
     Token {
         /// Name of the cluster

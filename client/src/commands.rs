@@ -8,6 +8,7 @@ mod domains;
 mod kubectl;
 mod login;
 mod logs;
+mod offboard;
 mod operation;
 mod sessions;
 mod show;
@@ -46,6 +47,7 @@ pub(crate) fn run(Cli { global, command }: Cli) -> Result<()> {
         Command::Logs(options) => account()?.logs(&options),
         Command::Cancel { target } => account()?.cancel(&target),
         Command::ApiToken(command) => account()?.api_token(command),
+        Command::Offboard { person, yes } => account()?.offboard(&person, yes),
         Command::Use { cluster } => account()?.use_cluster(&cluster),
         Command::Token { cluster } => account()?.print_token(&cluster),
         Command::Create {

@@ -24,7 +24,7 @@ declare_mapping! {
         pub client_secret_file: Option<PathBuf> = optional(FilePath),
         /// CA bundle (PEM) for the provider's certificate. Default: the system's CAs.
         pub ca: Option<PathBuf> = optional(FilePath),
-        /// The scopes to request besides `openid`. Default: those of `email`, `profile`, `groups` and `offline_access` that the provider lists.
+        /// The scopes to request besides `openid`. Default: those of `email`, `profile`, `groups` and `offline_access` that the provider lists; Keycloak needs no `offline_access`.
         pub scopes: Option<Vec<String>> = optional(list(name()).of_length(0..=32)),
         /// Send `prompt=consent` with the scope `offline_access`, as the standard requires. Switch it off for a provider that needs no consent, or lets no user give it.
         pub prompt_consent: bool = defaulted(Boolean, json!(true)),

@@ -46,7 +46,7 @@ const REQUEST_IDENTITY: &str = "x-broker-api-request-identity";
 pub(crate) fn routes(
     broker: &Arc<Broker>,
     auditor: &Arc<Auditor>,
-    logins: Logins,
+    logins: Arc<Logins>,
 ) -> std::io::Result<Router> {
     let accounts = Arc::clone(&logins.accounts);
     let accounting = Arc::new(Accounting::new(AuditLog::start(broker)?));

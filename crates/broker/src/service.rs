@@ -155,9 +155,10 @@ impl Service {
         replication::start(&broker, &auditor)?;
         admin.start_page(&broker)?;
         let threads = workers::start(&broker).context("cannot start the worker threads")?;
-        let renewals = self.logins.renewals.clone();
-        let routes =
-            api::routes(&broker, &auditor, self.logins).context("cannot start the audit log")?;
+        let logins = Arc::new(self.logins);
+        let renewals = logins.renewals.clone();
+        let routes = api::routes(&broker, &auditor, Arc::clone(&logins))
+            .context("cannot start the audit log")?;
         tracing::info!(address = %api.local_addr()?, "serving the Open Service Broker API");
         notify::notify(notify::READY);
         let (own, own_auditor) = (Arc::clone(&broker), Arc::clone(&auditor));
@@ -189,6 +190,7 @@ impl Service {
             no_renewals = stop => no_renewals,
             never = upkeep::keep(&broker, &auditor, records) => match never {},
             never = last_known => match never {},
+            never = logins.revoke_for_departures(&broker) => match never {},
             never = ticks => match never {},
             never = admin.serve(&broker) => match never {},
             never = listener::serve(api, self.tls, &config, routes) => match never {},

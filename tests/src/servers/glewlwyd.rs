@@ -182,6 +182,15 @@ impl Glewlwyd {
         self.execute("UPDATE gpo_refresh_token SET gpor_enabled = 0")
     }
 
+    /// How many refresh tokens are valid.
+    ///
+    /// # Errors
+    /// If its database cannot be read.
+    pub fn count_refresh_tokens(&self) -> Result<usize> {
+        let count = self.query("SELECT count(*) FROM gpo_refresh_token WHERE gpor_enabled = 1")?;
+        Ok(count.trim().parse()?)
+    }
+
     /// Revokes each refresh token that a code is redeemed for from now on, as if a later login at Dex had overtaken that login.
     ///
     /// # Errors
@@ -239,11 +248,14 @@ impl Glewlwyd {
     }
 
     fn execute(&self, sql: &str) -> Result<()> {
+        self.query(sql).map(drop)
+    }
+
+    fn query(&self, sql: &str) -> Result<String> {
         Tool::new("sqlite3")
             .args(["-cmd", ".timeout 10000", "db", sql])
             .folder(self.directory.path())
             .succeed()
-            .map(drop)
     }
 
     fn configure(&self) -> Result<()> {
@@ -262,6 +274,7 @@ impl Glewlwyd {
             "access-token-duration": 3600, "refresh-token-duration": 3600, "code-duration": 600,
             "allow-non-oidc": true, "auth-type-code-enabled": true, "auth-type-password-enabled": true, "email-claim": "mandatory",
             "auth-type-refresh-enabled": true, "refresh-token-one-use": "always", "pkce-allowed": true,
+            "introspection-revocation-allowed": true, "introspection-revocation-allow-target-client": true,
             "claims": [{"name": "groups", "user-property": "groups", "type": "string", "mandatory": true}],
         });
         post(

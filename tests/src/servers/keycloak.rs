@@ -142,12 +142,38 @@ impl Keycloak {
     /// # Errors
     /// If there is no such user.
     pub fn disable_user(&self, name: &str) -> Result<()> {
+        self.admin("PUT", &self.user_path(name)?, &json!({"enabled": false}))
+            .map(drop)
+    }
+
+    /// The page on which a person who is logged in changes their password. It returns to the broker at this address.
+    #[must_use]
+    pub fn password_page(&self, broker: &str) -> String {
+        format!(
+            "{}/realms/{REALM}/protocol/openid-connect/auth?client_id={CLIENT}&response_type=code&scope=openid\
+            &redirect_uri=https://{broker}/callback&kc_action=UPDATE_PASSWORD",
+            self.url
+        )
+    }
+
+    /// The numbers of the broker's ordinary sessions, and of its offline sessions.
+    ///
+    /// # Errors
+    /// If Keycloak refuses.
+    pub fn count_sessions(&self) -> Result<[u64; 2]> {
+        let count = |kind: &str| {
+            let path = format!("/{REALM}/clients/{CLIENT}/{kind}-count");
+            let found: Value = serde_json::from_str(&self.admin("GET", &path, &json!({}))?)?;
+            found["count"].as_u64().context("no count")
+        };
+        Ok([count("session")?, count("offline-session")?])
+    }
+
+    fn user_path(&self, name: &str) -> Result<String> {
         let search = format!("/{REALM}/users?exact=true&username={name}");
         let found: Value = serde_json::from_str(&self.admin("GET", &search, &json!({}))?)?;
         let id = found[0]["id"].as_str().context("no such user")?;
-        let path = format!("/{REALM}/users/{id}");
-        self.admin("PUT", &path, &json!({"enabled": false}))
-            .map(drop)
+        Ok(format!("/{REALM}/users/{id}"))
     }
 
     /// Calls the Admin REST API below `/admin/realms`.

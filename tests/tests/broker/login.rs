@@ -162,6 +162,25 @@ fn a_person_has_the_role_of_the_current_groups_and_loses_it_with_them() {
 }
 
 #[test]
+fn a_logout_revokes_the_refresh_token_unless_another_session_shares_it() {
+    let broker = Broker::start(json!({}));
+    let provider = broker.with_provider(&broker.address().to_string(), "1h");
+    let left_after_logout = |client: Client| {
+        client.call("DELETE", "session", &Value::Null).expect(204);
+        provider.count_refresh_tokens().unwrap()
+    };
+    let sessions = ["ann"; 2].map(|it| broker.log_in_at(&provider, it));
+    assert_eq!(sessions.map(left_after_logout), [1, 0], "{}", broker.log());
+
+    share_refresh_tokens(&broker);
+    let sessions = ["ann"; 2].map(|it| {
+        provider.revoke_refresh_tokens().unwrap();
+        broker.log_in_at(&provider, it)
+    });
+    assert_eq!(sessions.map(left_after_logout), [1, 0]);
+}
+
+#[test]
 fn a_person_can_log_out_while_the_provider_is_down() {
     let broker = Broker::start(json!({}));
     let provider = broker.with_provider(&broker.address().to_string(), "1s");

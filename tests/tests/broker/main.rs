@@ -4,6 +4,7 @@
 
 mod api;
 mod client;
+mod departures;
 mod fleet;
 mod history;
 mod kills;

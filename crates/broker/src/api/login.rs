@@ -5,6 +5,8 @@
 
 pub(super) mod api_tokens;
 pub(super) mod attempts;
+mod departures;
+pub(super) mod issued;
 pub(super) mod oidc;
 mod recheck;
 mod renewals;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use config::broker::{Account, BrokerConfig};
 use tenant_api::Membership;
+use tokio::sync::Notify;
 
 use self::oidc::Provider;
 pub(crate) use self::renewals::Renewals;
@@ -35,6 +38,8 @@ pub(crate) struct Logins {
     pub(super) accounts: Arc<Accounts>,
     pub(super) provider: Option<Provider>,
     pub(crate) renewals: Renewals,
+    /// Signals that a person has lost a right.
+    departure: Notify,
 }
 
 /// The holder of a valid session or API token.
@@ -117,6 +122,7 @@ impl Logins {
             accounts: Arc::new(Accounts::load(&config.accounts)?),
             provider: provider.transpose().context("oidc")?,
             renewals: Renewals::default(),
+            departure: Notify::new(),
         })
     }
 

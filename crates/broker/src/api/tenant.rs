@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex};
 
 use ::listener::Place;
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get};
@@ -75,14 +75,14 @@ struct StoreUnchanged;
 pub(super) fn routes(
     broker: &Arc<Broker>,
     auditor: &Arc<Auditor>,
-    logins: Logins,
+    logins: Arc<Logins>,
     accounting: Arc<Accounting>,
 ) -> Router {
     let routers = parse_settings(&broker.plans.cluster).map(|it| it.routers);
     let api = Arc::new(Api {
         broker: Arc::clone(broker),
         auditor: Arc::clone(auditor),
-        logins: Arc::new(logins),
+        logins,
         attempts: Mutex::default(),
         log_readers: access_log::Readers::default(),
         accounting,
@@ -210,20 +210,20 @@ async fn every_request(State(api): State<Arc<Api>>, mut request: Request, next: 
     response
 }
 
+fn bearer_token(headers: &HeaderMap) -> Result<&str, LoginError> {
+    let header = headers.get(AUTHORIZATION);
+    match header.and_then(|it| it.to_str().ok()?.split_once(' ')) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(token),
+        _ => Err(LoginError::NoSession),
+    }
+}
+
 async fn authenticated(
     State((api, check)): State<(Arc<Api>, GroupCheck)>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Error> {
-    let header = request
-        .headers()
-        .get(AUTHORIZATION)
-        .and_then(|it| it.to_str().ok()?.split_once(' '));
-    let token = header
-        .filter(|it| it.0.eq_ignore_ascii_case("bearer"))
-        .ok_or(LoginError::NoSession)?
-        .1
-        .to_owned();
+    let token = bearer_token(request.headers())?.to_owned();
     let user = match token.strip_prefix(tenant_api::API_TOKEN_PREFIX) {
         Some(text) => api.logins.verify_api_token(&api.broker, text).await,
         None => api.logins.resume(&api.broker, &token, check).await,

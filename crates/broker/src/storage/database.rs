@@ -64,6 +64,10 @@ pub(crate) mod keys {
         format!("{API_TOKENS}{account}/{name}")
     }
 
+    pub(crate) fn administrator(user: &str) -> String {
+        format!("administrator/{user}")
+    }
+
     /// On a lease, so no backup has it.
     pub(crate) fn session(user: &str, digest: &str) -> String {
         format!("session/{user}/{digest}")

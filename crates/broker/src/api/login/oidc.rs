@@ -4,6 +4,7 @@
 //! so a code is useless to anyone else even if the provider ignores PKCE.
 
 mod id_token;
+mod scopes;
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -22,8 +23,8 @@ use oauth2::basic::{
 use oauth2::{
     AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointNotSet,
     EndpointSet, ExtraTokenFields, HttpRequest, HttpResponse, PkceCodeVerifier, RedirectUrl,
-    RefreshToken, Scope, StandardRevocableToken, StandardTokenResponse, TokenResponse as _,
-    TokenUrl,
+    RefreshToken, RevocationUrl, Scope, StandardRevocableToken, StandardTokenResponse,
+    TokenResponse as _, TokenUrl,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -40,7 +41,6 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Anyone can start a login, so the provider's description is kept for a while, and so is a failure to get it.
 const DISCOVERY_KEPT: Duration = Duration::from_secs(300);
 const FAILURE_KEPT: Duration = Duration::from_secs(2);
-const USUAL_SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
 /// The OAuth errors that are about the broker's client, or about the provider itself.
 const NOT_ABOUT_THE_PERSON: [&str; 6] = [
     "invalid_client",
@@ -112,6 +112,14 @@ pub(in crate::api) enum Error {
     Unavailable,
 }
 
+impl Error {
+    /// Whether the provider says that the person may no longer log in. OAuth has one code for that and for an expired session, so
+    /// only Keycloak's description tells them apart.
+    pub(super) fn is_disabled_user(&self) -> bool {
+        matches!(self, Self::Rejected(reason) if reason == "invalid_grant: User disabled")
+    }
+}
+
 /// OpenID Connect Discovery 1.0, section 3.
 #[derive(Deserialize)]
 struct Discovery {
@@ -120,6 +128,8 @@ struct Discovery {
     token_endpoint: TokenUrl,
     jwks_uri: String,
     userinfo_endpoint: Option<String>,
+    /// RFC 8414, section 2.
+    revocation_endpoint: Option<String>,
     #[serde(default)]
     scopes_supported: Vec<String>,
     #[serde(default)]
@@ -164,20 +174,13 @@ impl Provider {
         state: &str,
     ) -> Result<String, Error> {
         let discovery = self.discovery().await?;
-        let usual = discovery
-            .scopes_supported
-            .iter()
-            .filter(|it| USUAL_SCOPES.contains(&it.as_str()));
-        let mut scopes = self
-            .config
-            .scopes
-            .clone()
-            .unwrap_or_else(|| usual.cloned().collect());
+        let usual = || scopes::usual(&discovery.scopes_supported, &discovery.token_endpoint);
+        let mut scopes = self.config.scopes.clone().unwrap_or_else(usual);
         scopes.retain(|it| it != "openid");
         let client = self.client(&discovery).set_redirect_uri(redirect);
         let parameters = &self.config.authorization_parameters;
         let asks_consent = self.config.prompt_consent
-            && scopes.iter().any(|it| it == "offline_access")
+            && scopes.iter().any(|it| it == scopes::OFFLINE_ACCESS)
             && !parameters.iter().any(|(name, _)| name == "prompt");
         let mut request = client
             .authorize_url(|| CsrfToken::new(state.to_owned()))
@@ -277,6 +280,30 @@ impl Provider {
             .complete(&discovery, claims, grant)
             .await?
             .groups(&self.config.groups_claim))
+    }
+
+    /// Revokes a grant's refresh token (RFC 7009), if the provider supports that. A failure is only logged, because the broker has
+    /// the only copy of the token, and has discarded it.
+    pub(super) async fn revoke(&self, grant: Grant) {
+        let revoke = async {
+            let discovery = self.discovery().await?;
+            let (Some(url), Some(token)) = (&discovery.revocation_endpoint, grant.refresh_token)
+            else {
+                return Ok(());
+            };
+            let client = self
+                .client(&discovery)
+                .set_revocation_url(RevocationUrl::new(url.clone())?);
+            let request = client.revoke_token(token.into())?;
+            anyhow::Ok(request.request_async(&self.transport()).await?)
+        };
+        let result = tokio::time::timeout(TIMEOUT, revoke).await;
+        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "cannot revoke a refresh token"
+            );
+        }
     }
 
     /// Some providers have the groups only at their userinfo endpoint, or send no ID token with a refresh.

@@ -2,6 +2,8 @@
 //!
 //! A user's role for a cluster is the highest among the grants that cover it. A role never reaches beyond its own grant's clusters.
 
+use std::collections::BTreeSet;
+
 use config::broker::Account;
 use tenant_api::Role;
 
@@ -76,6 +78,14 @@ impl Roles {
     pub(in crate::api) fn administers_all(&self) -> bool {
         let mut unlimited = self.0.iter().filter(|it| it.clusters.is_none());
         unlimited.any(|it| it.role == Role::Admin)
+    }
+
+    /// The names and prefixes of the clusters that the user administers. The empty name stands for all.
+    pub(super) fn administered(&self) -> BTreeSet<String> {
+        let grants = self.0.iter().filter(|it| it.role == Role::Admin);
+        grants
+            .flat_map(|it| it.clusters.clone().unwrap_or_else(|| vec![String::new()]))
+            .collect()
     }
 
     /// The groups that give a person a role for this cluster.

@@ -139,6 +139,8 @@ impl Logins {
             identity.issuer, identity.grant.subject
         ));
         let person = self.person(&identity, &token);
+        self.note_groups(broker, &token.user, &identity.name, &person.groups)
+            .await?;
         if person.groups.is_empty() {
             tracing::info!(
                 user = identity.name,
@@ -270,6 +272,15 @@ impl Logins {
                 "suspending a session: the OIDC provider did not confirm the groups"
             ),
         }
+        // An ended session says nothing about the person's groups.
+        if result
+            .as_ref()
+            .err()
+            .is_none_or(oidc::Error::is_disabled_user)
+        {
+            self.note_groups(broker, &token.user, &session.name, &person.groups)
+                .await?;
+        }
         let Some(user) = self.user(&session, token) else {
             tracing::info!(
                 user = session.name,
@@ -335,10 +346,31 @@ impl Logins {
     }
 }
 
-impl User {
-    pub(in crate::api) async fn log_out(&self, broker: &Broker) -> Result<(), DatabaseError> {
-        let entry = broker.transaction().entry(&self.key).await?;
-        end(broker, entry.and_then(|it| it.lease)).await
+impl Logins {
+    /// Ends the session of this token, and revokes its refresh token unless another session shares that.
+    pub(in crate::api) async fn log_out(
+        &self,
+        broker: &Broker,
+        token: &str,
+    ) -> Result<(), LoginError> {
+        let token = Token::parse(token).ok_or(LoginError::NoSession)?;
+        let Some(entry) = broker.transaction().entry(&token.key()).await? else {
+            return Ok(());
+        };
+        end(broker, entry.lease).await?;
+        let (Proof::Oidc(person), Some(provider)) =
+            (decode::<Session>(&entry)?.proof, &self.provider)
+        else {
+            return Ok(());
+        };
+        let grant = match person.grant {
+            StoredGrant::Own(stored) => oidc::Grant::decrypt(&stored, &token),
+            StoredGrant::Shared(key) => key.grant_if_last(broker, &token).await?,
+        };
+        if let Some(grant) = grant {
+            provider.revoke(grant).await;
+        }
+        Ok(())
     }
 }
 

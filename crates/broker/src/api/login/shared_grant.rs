@@ -14,7 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as SUITE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePublicKey};
 use serde::{Deserialize, Serialize};
-use store::LeaseId;
+use store::{LeaseId, Range};
 
 use super::LoginError;
 use super::oidc::{self, Grant, Provider};
@@ -65,6 +65,22 @@ impl SessionKey {
             recipient: URL_SAFE_NO_PAD.encode(public.0),
             private: token.encrypt(private.secret_bytes().to_vec()),
         }
+    }
+
+    /// Returns the shared grant if the person has no session left. This key's own session has ended.
+    pub(super) async fn grant_if_last(
+        &self,
+        broker: &Broker,
+        token: &Token,
+    ) -> Result<Option<Grant>, LoginError> {
+        // The grant is read first: a login adds its session before it replaces the grant.
+        let mut transaction = broker.transaction();
+        let shared: Option<SharedGrant> = transaction.get(&keys::shared_grant(&token.user)).await?;
+        let others = transaction
+            .read(Range::prefix(&keys::session(&token.user, "")))
+            .await?;
+        let shared = shared.filter(|_| others.is_empty());
+        Ok(shared.and_then(|it| it.open(self, token)).map(|it| it.0))
     }
 
     /// Returns the provider's current groups of the person, and stores the renewed grant.

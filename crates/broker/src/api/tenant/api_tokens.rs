@@ -1,7 +1,4 @@
 //! `/v1/accounts/ACCOUNT/tokens`.
-//!
-//! A revocation makes the token expire, then revokes its credentials, and removes the token last. So a token that is no longer
-//! listed has no credential left but those kept by name, and an interrupted revocation can be repeated.
 
 use std::sync::Arc;
 
@@ -17,33 +14,11 @@ use super::Api;
 use super::access::LoggedInAdmin;
 use super::error::{Body, Error};
 use crate::api::login::api_tokens;
-use crate::decisions::user_tokens;
+use crate::api::login::issued::{self, Issued};
 use crate::model::clock::{self, rfc3339_seconds};
-use crate::model::record::{ApiToken, Binding, OperationKind};
+use crate::model::record::ApiToken;
 use crate::model::rejection::Rejection;
 use crate::storage::database::keys;
-use crate::storage::view;
-use crate::transactions::bindings::{self, Address};
-
-/// A binding that is not being revoked, with the tenant's name for its cluster.
-struct Issued {
-    cluster: String,
-    binding: Binding,
-}
-
-impl Issued {
-    /// An earlier token may have had the same name.
-    fn is_by(&self, token: &ApiToken) -> bool {
-        self.binding.created_by == Some(api_tokens::label(&token.name))
-            && self.binding.operation.started >= token.created
-    }
-
-    /// `CLUSTER/NAME`, unless it is only a token for kubectl.
-    fn name(&self) -> Option<String> {
-        (!user_tokens::is_users(&self.binding))
-            .then(|| format!("{}/{}", self.cluster, self.binding.id))
-    }
-}
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -63,7 +38,7 @@ pub(super) async fn list_api_tokens(
 ) -> Result<Json<ApiTokens>, Error> {
     let prefix = keys::api_token(&member.account.name, "");
     let all: Vec<ApiToken> = api.broker.transaction().all(&prefix).await?;
-    let issued = api.issued(&member.account.name).await?;
+    let issued = Issued::all(&api.broker, &member.account.name).await?;
     Ok(Json(ApiTokens {
         tokens: all.into_iter().map(|it| report(it, &issued)).collect(),
     }))
@@ -71,7 +46,7 @@ pub(super) async fn list_api_tokens(
 
 /// Creates an API token
 ///
-/// Only this response has its secret. The token belongs to the account, and works even if its creator is removed.
+/// Only this response has its secret. The token is revoked when the broker learns that its creator no longer administers the account.
 #[utoipa::path(post, path = "/v1/accounts/{account}/tokens/{token}", tag = "tokens", security(("session" = ["admin", "login"])),
     params(("account" = String, Path, description = "The account's name", example = "acme"), ("token" = String, Path, description = "The token's name", example = "pipeline")),
     request_body = ApiTokenRequest, responses((status = 200, body = NewApiToken), Error))]
@@ -110,7 +85,7 @@ pub(super) async fn revoke_api_token(
     let (broker, account) = (&api.broker, member.account.name.as_str());
     let token = api_tokens::find(broker, account, &member.item).await?;
     if !keep.is_empty() {
-        let own = credentials_of(&token, &api.issued(account).await?);
+        let own = credentials_of(&token, &Issued::all(broker, account).await?);
         if let Some(unknown) = keep.iter().find(|it| !own.contains(it)) {
             let reason = format!(
                 "the API token {} has created no credential {}, so nothing was revoked: write CLUSTER/NAME as in the list of API tokens",
@@ -120,49 +95,8 @@ pub(super) async fn revoke_api_token(
             return Err(Rejection::Invalid(reason).into());
         }
     }
-    api_tokens::expire(broker, account, &token).await?;
-    for issued in api.issued(account).await? {
-        if !issued.is_by(&token) || issued.name().is_some_and(|it| keep.contains(&it)) {
-            continue;
-        }
-        let address = Address {
-            account,
-            instance_id: &issued.cluster,
-            binding_id: &issued.binding.id,
-        };
-        match bindings::unbind(broker, &address).await {
-            Ok(_) | Err(Rejection::Gone(_)) => {}
-            Err(rejection) => return Err(rejection.into()),
-        }
-    }
-    api_tokens::remove(broker, account, &token).await?;
+    issued::revoke_token(broker, account, &token, &keep).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-impl Api {
-    /// The bindings of all of an account's clusters.
-    async fn issued(&self, account: &str) -> Result<Vec<Issued>, Error> {
-        let view = &self.broker.view;
-        if !view::wait_until(|| view.is_following()).await {
-            return Err(Rejection::Unavailable.into());
-        }
-        let mut issued = Vec::new();
-        for cluster in view.clusters_where(|it| it.account == account) {
-            let all: Vec<Binding> = self
-                .broker
-                .transaction()
-                .all(&keys::binding(&cluster.name, ""))
-                .await?;
-            let valid = all
-                .into_iter()
-                .filter(|it| it.operation.kind == OperationKind::Bind);
-            issued.extend(valid.map(|binding| Issued {
-                cluster: cluster.instance_id.clone(),
-                binding,
-            }));
-        }
-        Ok(issued)
-    }
 }
 
 fn credentials_of(token: &ApiToken, issued: &[Issued]) -> Vec<String> {

@@ -17,9 +17,9 @@ use tenant_api::{
     Session, Sessions,
 };
 
-use super::Api;
 use super::access::LoggedIn;
 use super::error::{Body, Error};
+use super::{Api, bearer_token};
 use crate::api::audit_log::{Entry, Peer, forwarded_for};
 use crate::api::console::CALLBACK;
 use crate::api::login::oidc::Provider;
@@ -181,9 +181,12 @@ pub(super) async fn get_session(Extension(user): Extension<Arc<User>>) -> Json<S
 #[utoipa::path(delete, path = "/v1/session", tag = "login", security(("session" = ["login"])), responses((status = 204, description = "The session has ended"), Error))]
 pub(super) async fn log_out(
     State(api): State<Arc<Api>>,
-    LoggedIn(user): LoggedIn,
+    _: LoggedIn,
+    headers: HeaderMap,
 ) -> Result<StatusCode, Error> {
-    user.log_out(&api.broker).await?;
+    api.logins
+        .log_out(&api.broker, bearer_token(&headers)?)
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
