@@ -13,7 +13,7 @@ use std::time::Duration;
 pub use login::{MAX_CLUSTER_PATTERNS, OidcLogin, check_cluster_pattern};
 pub use plans::{PlansFile, Release, Service, ServicePlan, check_pod_network};
 pub use template::{Template, parse_settings};
-pub use window::Window;
+pub use window::{Window, WindowChoice};
 
 pub use self::fields::{Account, BrokerConfig, Maintenance, Operations, Quota, Replication};
 use crate::error::ConfigErrors;

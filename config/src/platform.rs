@@ -254,7 +254,7 @@ impl Mapping for PlatformSpec {
         );
         let maintenance = f.defaulted(
             "maintenance",
-            "How `provisioner platform maintain` patches each edge host.",
+            "How the platform's own hosts are patched.",
             mapping::<Maintenance>(),
             json!({}),
         );

@@ -24,8 +24,8 @@ use crate::model::error::Error;
 use crate::model::plan::{Action, Change, Phase, Plan, Step, names};
 use crate::model::target::Remedy;
 use crate::phases::{
-    addons, etcd, guard, ingress, maintenance, nodes, packages, platform, registry, removal, sizes,
-    volumes, wireguard,
+    addons, etcd, guard, ingress, maintenance, nodes, packages, platform, registry, removal,
+    security_updates, sizes, volumes, wireguard,
 };
 use crate::planning::survey::enrolment::prepare_pool_host;
 
@@ -233,6 +233,7 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Node(change) => nodes::run(site, host, change),
         Action::Volume(change) => volumes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
+        Action::Patch => security_updates::run(site, host),
         Action::Maintain(what) => maintenance::run(site, host, what),
         Action::Platform(change) => platform::run(site, host, change, prepare_pool_host),
         Action::Registry(change) => registry::run(site, host, change),

@@ -18,6 +18,7 @@ linking::capabilities!(
     LoginOptions,
     BrokerTokens,
     HostZones,
+    Patches,
     ProviderAdoption,
     BackupCopies
 );

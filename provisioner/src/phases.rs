@@ -20,6 +20,7 @@ pub(crate) mod record;
 pub(crate) mod registry;
 pub(crate) mod removal;
 pub(crate) mod rollout;
+pub(crate) mod security_updates;
 pub(crate) mod sizes;
 mod transient_unit;
 pub(crate) mod volumes;

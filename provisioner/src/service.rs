@@ -32,7 +32,7 @@ use broker::model::record::Binding;
 use broker::model::traffic::Reading;
 use broker::service::Service;
 use clap::ValueEnum as _;
-use config::broker::{BrokerConfig, Release};
+use config::broker::{BrokerConfig, Release, Window};
 use config::cluster::{ClusterSpec, JWT_AUTHENTICATORS_SINCE, Registry};
 use config::plans::Plan;
 use config::pool::PoolFile;
@@ -228,10 +228,19 @@ impl Driver for Provisioner {
         })
     }
 
-    fn maintain(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
+    fn maintain(
+        &self,
+        target: &Target,
+        window: Option<Window>,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
         let wanted = wanted(target)?;
+        let options = MaintainOptions {
+            window,
+            ..MaintainOptions::default()
+        };
         Session::open(self, target, context)?
-            .run(|it| operations::maintain(&wanted, &MaintainOptions::default(), it).map(drop))
+            .run(|it| operations::maintain(&wanted, &options, it).map(drop))
     }
 
     fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure> {

@@ -136,7 +136,12 @@ impl Driver for Simulated {
         self.call("apply", target, json!({}), Some(context))
     }
 
-    fn maintain(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
+    fn maintain(
+        &self,
+        target: &Target,
+        _: Option<config::broker::Window>,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
         self.call("maintain", target, json!({}), Some(context))
     }
 

@@ -204,6 +204,12 @@ fn details(cluster: &Cluster) -> String {
     facts.extend(
         upgrade_target(summary).map(|it| ("Upgrade", format!("to {it}, with `gatehouse upgrade`"))),
     );
+    facts.extend(cluster.security_updates.as_ref().map(|it| {
+        (
+            "Patches",
+            format!("{} UTC, next from {}", it.window, it.next),
+        )
+    }));
     facts.extend(cluster.checked.clone().map(|it| ("Checked", it)));
     facts.extend(
         summary

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 
 use super::login::{OidcLogin, check_limited_groups, group_clusters, groups};
-use super::{Backups, Program, Window};
+use super::{Backups, Program, WindowChoice};
 use crate::document::Node;
 use crate::error::InvalidValue;
 use crate::net::kinds::{DurationKind, duration, label, size, socket_address};
@@ -321,8 +321,9 @@ declare_mapping! {
         /// How long a dead worker is kept, with its newer data, after its volumes were restored elsewhere; 0 to release it at once. If it returns, that data is backed up.
         pub keep_replaced_for: Duration = defaulted(up_to_a_year().usually(HOUR, 31 * DAY), json!("3d")),
         /// Maintenance window, in UTC, of clusters whose tenant has not chosen one: `02:00-06:00`, `Sat,Sun 22:00-04:00` or
-        /// `Mon-Fri 01:00-03:00`. Default: any time.
-        pub window: Option<Window> = optional(text("a maintenance window", None, Window::parse)),
+        /// `Mon-Fri 01:00-03:00`. A platform's own hosts use it too, and `never` declines scheduled security updates. Default: a
+        /// weekly window for each cluster's security updates, and any time for other work.
+        pub window: Option<WindowChoice> = optional(text("a maintenance window", None, WindowChoice::parse)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! A weekly maintenance window.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,7 @@ const DAYS: [&str; 7] = [
     "Saturday",
     "Sunday",
 ];
+const NEVER: &str = "never";
 const EVERY_DAY: u8 = 0x7f;
 const DAY_MINUTES: u64 = 24 * 60;
 /// A shorter window could pass while the broker is busy or restarting.
@@ -30,7 +32,69 @@ pub struct Window {
     minutes: u64,
 }
 
+/// A tenant's or the operator's choice of a maintenance window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum WindowChoice {
+    /// Hosts are patched, and other disruptive work starts, in this window.
+    Within(Window),
+    /// Hosts are not patched on a schedule. Other work is as without a choice.
+    Never,
+}
+
+impl WindowChoice {
+    /// Reads `never`, or a [`Window`].
+    ///
+    /// # Errors
+    /// As [`Window::parse`].
+    pub fn parse(text: &str) -> Result<Self, InvalidValue> {
+        match text.trim().eq_ignore_ascii_case(NEVER) {
+            true => Ok(Self::Never),
+            false => Window::parse(text).map(Self::Within),
+        }
+    }
+
+    /// The window, unless it is declined.
+    #[must_use]
+    pub fn window(self) -> Option<Window> {
+        match self {
+            Self::Within(window) => Some(window),
+            Self::Never => None,
+        }
+    }
+}
+
+impl TryFrom<String> for WindowChoice {
+    type Error = InvalidValue;
+
+    fn try_from(text: String) -> Result<Self, InvalidValue> {
+        Self::parse(&text)
+    }
+}
+
+impl From<WindowChoice> for String {
+    fn from(choice: WindowChoice) -> Self {
+        choice.window().map_or(NEVER.to_owned(), Self::from)
+    }
+}
+
 impl Window {
+    /// A window of whole hours, once a week. Day 0 is Monday.
+    #[must_use]
+    pub const fn weekly(day: u64, start_hour: u64, hours: u64) -> Self {
+        Self {
+            days: 1 << (day % 7),
+            start_minute: start_hour * 60,
+            minutes: hours * 60,
+        }
+    }
+
+    /// How long it stays open.
+    #[must_use]
+    pub fn length(self) -> Duration {
+        Duration::from_mins(self.minutes)
+    }
+
     /// Reads `[DAYS ]HH:MM-HH:MM[ UTC]`. Days are a list of names and ranges: `Mon-Wed,Sat`.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ mod facts;
 mod files;
 pub(crate) mod get;
 mod line;
+pub mod local;
 mod lock;
 mod neighbour;
 mod owner;

@@ -8,6 +8,7 @@
 pub(crate) mod access_log;
 pub(crate) mod api_shares;
 pub(crate) mod applications;
+pub mod patches;
 pub(crate) mod volumes;
 pub(crate) mod zones;
 

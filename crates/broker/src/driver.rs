@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use config::broker::Release;
+use config::broker::{Release, Window};
 use serde::{Deserialize, Serialize};
 
 use crate::hosts::first_boot::FirstBoot;
@@ -101,8 +101,14 @@ pub trait Driver: Send + Sync {
     /// Patches and reboots the hosts, one at a time.
     ///
     /// # Errors
-    /// The first host's failure.
-    fn maintain(&self, target: &Target, context: &dyn Context) -> Result<(), Failure>;
+    /// The first host's failure, or [`Cancelled`](crate::model::failure::FailureKind::Cancelled) if `window` closes before the last
+    /// host starts.
+    fn maintain(
+        &self,
+        target: &Target,
+        window: Option<Window>,
+        context: &dyn Context,
+    ) -> Result<(), Failure>;
 
     /// Reports health and drift. Changes nothing.
     ///

@@ -14,6 +14,7 @@ use config::roles::Role;
 
 pub use self::report::*;
 use crate::decisions::limits::Breaker;
+use crate::decisions::patches::Schedule;
 use crate::decisions::rollout;
 use crate::decisions::schedule;
 use crate::decisions::{gate, health, volumes};
@@ -116,13 +117,14 @@ impl Reporter<'_> {
                 .to_string(),
         });
         let operations = [&cluster.operation].into_iter().chain(&cluster.history);
-        let window = cluster.shape.parameters.maintenance_window;
+        let config = &self.at.config.maintenance;
         Details {
             summary: self.summary(cluster, is_claimed),
             now: seconds(self.at.now),
             store_connected: self.store_connected,
             checked: health.map(|it| seconds(it.checked)),
-            maintenance_window: window.or(self.at.config.maintenance.window),
+            maintenance_window: cluster.window(config),
+            patch_window: Schedule::of(cluster, config).map(|it| it.window),
             nodes: nodes.chain(kept).collect(),
             operations: operations.map(operation).collect(),
             backups: backups.collect(),

@@ -9,6 +9,7 @@ mod converge;
 mod hosts;
 mod live;
 mod order;
+mod patches;
 mod replace;
 mod rescue;
 mod rollout;

@@ -56,6 +56,8 @@ pub enum Capability {
     ProviderAdoption,
     /// The provisioner sends a copy of a master's scheduled backups, and the agent stores it.
     BackupCopies,
+    /// The provisioner patches a platform's host from a timer, and the broker accepts the maintenance window `never`.
+    Patches,
 }
 
 impl Capability {
@@ -87,6 +89,7 @@ impl Capability {
             Self::HostZones => "host-zones",
             Self::ProviderAdoption => "provider-adoption",
             Self::BackupCopies => "backup-copies",
+            Self::Patches => "patches",
         }
     }
 }

@@ -230,10 +230,22 @@ pub struct Cluster {
     /// What runs in it, unless the last health check could not read that.
     #[serde(default)]
     pub applications: Option<crate::Applications>,
+    /// When its hosts are patched, unless that is declined or it is not running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub security_updates: Option<SecurityUpdates>,
     /// The user's role for this cluster. A member gets no parameters, nodes, domains, backups, history, notices or applications.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<crate::Role>)]
     pub role: Option<Extensible<crate::Role>>,
+}
+
+/// The schedule on which a cluster's hosts get security updates, and reboot one at a time if those need it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SecurityUpdates {
+    /// The window in UTC, such as `Sat 02:00-06:00`.
+    pub window: String,
+    /// The earliest start of the next updates.
+    pub next: String,
 }
 
 /// A host of a cluster.

@@ -46,12 +46,8 @@ impl RollArgs {
             always_reboots: self.reboot,
             window: self.window,
         });
-        match result {
-            Ok(0) => output::print(
-                "Nothing to do: `maintenance.command` is not set, and no host needs a reboot.\n",
-            )?,
-            Ok(count) => output::print(&format!("Done. Hosts maintained: {count}.\n"))?,
-            Err(_) => {}
+        if let Ok(count) = result {
+            output::print(&format!("Done. Hosts maintained: {count}.\n"))?;
         }
         exit_code(result)
     }

@@ -152,6 +152,9 @@ enum Command {
     /// Renew this edge host's certificates
     #[command(hide = true)]
     Renew { name: String, address: IpAddr },
+    /// Install this host's security updates and reboot it, if that is due
+    #[command(hide = true)]
+    Patch,
     /// Print the problems of this edge host's router
     #[command(hide = true)]
     Probe { zone: String },
@@ -505,6 +508,7 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             })?;
             renewed.iter().map(|it| format!("renewed {it}")).collect()
         }
+        Command::Patch => platform::patches::run().map(|()| Vec::new())?,
         Command::Probe { zone } => edge_host::problems(zone),
     };
     output::print(&String::from_iter(lines.into_iter().map(|it| it + "\n")))?;

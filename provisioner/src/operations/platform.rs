@@ -6,6 +6,7 @@ mod deprecated;
 mod manifests;
 mod options;
 mod outdated;
+pub(crate) mod patches;
 mod rehearsal;
 pub(crate) mod renewal;
 pub(super) mod run_marker;

@@ -6,6 +6,7 @@ use agent::facts::{Machine, Query};
 use agent::layout::MASTER_UNITS;
 use anyhow::{Context as _, Result, bail, ensure};
 
+use super::security_updates::UNIT;
 use super::{Phase, etcd, nodes, sizes, transient_unit};
 use crate::host::site::Site;
 use crate::host::wait::unless;
@@ -14,8 +15,6 @@ use crate::model::plan::{Action, Plan, Seen, Step, View};
 use crate::model::render::{self, platform, registrar};
 use crate::model::target::Remedy;
 use crate::model::untrusted;
-
-const UNIT: &str = "gatehouse-maintenance.service";
 
 /// The steps for these hosts, or for all if none is named. Masters come first, and of them etcd's leader last.
 ///

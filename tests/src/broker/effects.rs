@@ -64,7 +64,10 @@ impl Call<'_> {
             Verb::Resize => self.resize(),
             Verb::Release => self.release(node),
             Verb::Apply => self.apply(None),
-            Verb::Maintain => self.installed().map(|_| Value::Null),
+            Verb::Maintain => self.installed().map(|_| {
+                self.world.state().need_reboot.remove(self.cluster);
+                Value::Null
+            }),
             Verb::Check => self.check(),
             Verb::Backup => self.backup(),
             Verb::Restore => self.restore(),
@@ -325,7 +328,12 @@ impl Call<'_> {
         cluster.problems.extend(
             (!cluster.router.starts_with(ROUTER)).then(|| "the router is cut off".to_owned()),
         );
+        let system = json!({"name": "Debian", "kernel": "6.12", "needs_reboot": true});
+        let outdated = hosts
+            .iter()
+            .filter(|_| state.need_reboot.contains(self.cluster));
         Ok(json!({
+            "systems": BTreeMap::from_iter(outdated.map(|it| (it.0, &system))),
             "problems": cluster.problems,
             "certificate_days": 300,
             "workers_down": has_api.then_some(workers),

@@ -41,6 +41,8 @@ pub(super) enum Lane {
 /// Everything that a test can inspect or change.
 #[derive(Debug, Default)]
 pub struct State {
+    /// The clusters whose hosts need a reboot. Their maintenance does it.
+    pub need_reboot: BTreeSet<String>,
     /// The hosts that are acquired and not released, by key: `CLUSTER-worker-2`.
     pub hosts: BTreeMap<String, Host>,
     /// The clusters that are installed on a host, by name.

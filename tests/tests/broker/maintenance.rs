@@ -53,6 +53,56 @@ fn only_destructive_drift_waits_for_the_maintenance_window() {
 }
 
 #[test]
+fn each_cluster_is_patched_on_its_own_schedule_whatever_happens_to_the_others() {
+    let broker = watchful();
+    let order = |tenant: &str, window: Option<&str>| {
+        let api = broker.client().as_tenant(tenant);
+        let parameters = window.map_or(json!({}), |it| json!({"maintenance_window": it}));
+        let name = api.provision(tenant, "single", parameters).cluster();
+        api.succeeds(tenant);
+        name
+    };
+    let [stuck, failing, patched] =
+        ["stuck", "failing", "patched"].map(|it| order(it, Some("00:00-24:00")));
+    let (declined, new) = (order("declined", Some("never")), order("new", None));
+    let need_reboot = |name: &String| broker.world.state().need_reboot.insert(name.clone());
+    let hanging = broker.world.block(Verb::Maintain, &stuck);
+    let _fault = broker.world.fail(Verb::Maintain, &failing, "step");
+    need_reboot(&stuck);
+    hanging.wait_for_hit();
+    need_reboot(&failing);
+    let status = until("the failure", || {
+        Some(broker.fleet(&format!("status {failing}"))).filter(|it| !it.0)
+    });
+    for expected in [
+        "healthy, needs attention",
+        "its security updates have failed",
+    ] {
+        assert!(status.1.contains(expected), "{}", status.1);
+    }
+    for name in [&declined, &new, &patched] {
+        need_reboot(name);
+    }
+    broker
+        .world
+        .wait("the updates", |it| !it.need_reboot.contains(&patched));
+    for name in [&declined, &new, &patched] {
+        several_checks(&broker, name);
+    }
+    let counts = [&failing, &patched, &declined, &new]
+        .map(|it| broker.world.state().count(Verb::Maintain, it));
+    assert_eq!(counts, [1, 1, 0, 0]);
+
+    let announced = |id: &str| {
+        broker.client().fetch(id).body["metadata"]["attributes"]["security_updates"].take()
+    };
+    assert!(announced("new").as_str().unwrap().ends_with(":00 UTC"));
+    assert!(announced("declined").is_null());
+    let status = broker.fleet(&format!("status {new}")).1;
+    assert!(status.contains("maintain in "), "{status}");
+}
+
+#[test]
 fn old_backups_are_deleted_only_after_a_new_one_has_succeeded() {
     let broker = Broker::start(json!({"backups": {"every": "30ms", "keep": 2}}));
     let name = broker.client().create("a", "single");

@@ -23,7 +23,10 @@ fn hosts_reboot_one_at_a_time_and_no_request_fails() {
     site.write_cluster(&ClusterPlan::new(3, 2)).unwrap();
     site.apply().unwrap();
     let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
-    assert!(provision(&site, "maintain --yes", 0).contains("Nothing to do"));
+    let noticed = person.meanwhile("security-updates", &shop("acme-7"), || {
+        security_updates_are_the_default(&mut site);
+    });
+    assert_eq!(noticed.unwrap().unanswered, [""; 0]);
     site.host("m2")
         .write("/boot/vmlinuz-9", b"", 0o644)
         .unwrap();
@@ -46,7 +49,7 @@ fn hosts_reboot_one_at_a_time_and_no_request_fails() {
         site.host("w2").succeed(&["rm", "/broken"]).unwrap();
 
         let leader = site.leader().unwrap().unwrap().to_owned();
-        let rebooted = maintain(&mut site);
+        let (rebooted, _) = maintain(&mut site, 0);
         assert!(
             rebooted.len() == 5 && rebooted[0] == "w2" && rebooted[3] == leader,
             "{rebooted:?}, led by {leader}"
@@ -57,8 +60,48 @@ fn hosts_reboot_one_at_a_time_and_no_request_fails() {
     site.verify().unwrap();
 }
 
-/// Returns the hosts in the order of their reboots.
-fn maintain(site: &mut Site) -> Vec<String> {
+/// Only w1's update needs a reboot, and m1, which comes before it, cannot reach one of its mirrors.
+fn security_updates_are_the_default(site: &mut Site) {
+    for (host, effect) in [("m1", ""), ("w1", "reboot"), ("w2", "")] {
+        let line = ["sh", "-c", include_str!("security_update.sh"), "sh", effect];
+        site.host(host).succeed(&line).unwrap();
+    }
+    let dead = b"deb [trusted=yes] http://127.0.0.1:9/debian ./\n";
+    site.host("m1")
+        .write("/etc/apt/sources.list.d/dead.list", dead, 0o644)
+        .unwrap();
+    let pods_of_w2 = |site: &Site| {
+        let list = [
+            "get",
+            "pods",
+            "-A",
+            "-o=name",
+            "--field-selector=spec.nodeName=w2",
+        ];
+        site.kubectl("m1", &list).unwrap()
+    };
+    let before = pods_of_w2(site);
+    let (rebooted, log) = maintain(site, 1);
+    assert!(
+        log.contains("m1: the security updates failed") && log.contains("cannot read a mirror"),
+        "{log}"
+    );
+    assert_eq!(rebooted, ["w1"], "{log}");
+    let after = pods_of_w2(site);
+    assert!(
+        before.lines().all(|it| after.contains(it)),
+        "w2 was drained:\n{before}\n{after}"
+    );
+    for host in ["m1", "w1", "w2"] {
+        let versions = site
+            .host(host)
+            .succeed(&["dpkg-query", "-W", "patched", "unrelated"]);
+        assert_eq!(versions.unwrap(), "patched\t2\nunrelated\t1\n", "{host}");
+    }
+}
+
+/// Returns the hosts in the order of their reboots, and the command's output.
+fn maintain(site: &mut Site, exit_code: i32) -> (Vec<String>, String) {
     let (mut process, mut rebooted) = (
         site.start_provisioner("maintain", &["maintain", "--yes"])
             .unwrap(),
@@ -74,6 +117,10 @@ fn maintain(site: &mut Site) -> Vec<String> {
         }
         process.ended()
     });
-    assert!(status.is_ok_and(|it| it.success()), "{}", process.log());
-    rebooted
+    assert!(
+        status.is_ok_and(|it| it.code() == Some(exit_code)),
+        "{}",
+        process.log()
+    );
+    (rebooted, process.log())
 }

@@ -38,6 +38,19 @@ mod changes {
     }
 }
 
+mod patches {
+    use super::*;
+
+    #[test]
+    fn hosts_get_security_updates_and_reboot_by_themselves() {
+        let update = include_str!("security_update.sh");
+        run(
+            playground(&[]).environment("SECURITY_UPDATE", update),
+            include_str!("platform/patches.sh"),
+        );
+    }
+}
+
 mod upgrade {
     use super::*;
 

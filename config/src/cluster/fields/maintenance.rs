@@ -120,7 +120,7 @@ declare_mapping! {
     /// What `provisioner maintain` does on each host.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Maintenance {
-        /// Command and arguments to run as root on each host, without a shell. Default: none; hosts are only rebooted.
+        /// Command and arguments to run as root on each host, without a shell. Default: install the security updates of Debian or Ubuntu.
         pub command: Vec<String> = defaulted(command(), json!([])),
         /// Timeout for the command, and for a reboot.
         pub timeout: Duration = defaulted(duration().usually(MINUTE, DAY), json!("30m")),

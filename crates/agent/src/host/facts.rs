@@ -2,7 +2,7 @@
 
 pub(crate) mod certificates;
 mod kernel;
-mod machine;
+pub(super) mod machine;
 mod ports;
 mod setup;
 mod ssh;

@@ -43,7 +43,7 @@ impl Peer {
         self.gone.store(true, Ordering::Relaxed);
     }
 
-    fn hear(&self) {
+    pub(crate) fn hear(&self) {
         let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.heard.store(now, Ordering::Relaxed);
     }

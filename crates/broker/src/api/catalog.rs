@@ -74,7 +74,7 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile, features: ReleaseFeatu
             "type": "string",
         },
         "maintenance_window": {
-            "description": "When upgrades and disruptive repairs may start, in UTC: Sat,Sun 22:00-04:00",
+            "description": "When security updates, upgrades and disruptive repairs may start, in UTC: Sat,Sun 22:00-04:00; never declines scheduled security updates and their reboots",
             "type": "string",
         },
     });

@@ -14,6 +14,7 @@ use super::request::{Body, Call, check_id};
 use super::response::{accepted, describe_in, polled};
 use crate::api::catalog;
 use crate::decisions::orders::{Change, Order};
+use crate::decisions::patches::Schedule;
 use crate::decisions::volumes;
 use crate::driver::RestorePoint;
 use crate::fleet::notices;
@@ -206,6 +207,9 @@ fn metadata(cluster: &Cluster, broker: &Broker) -> Value {
         && let Some(time) = volumes::oldest(cluster)
     {
         attributes["volumes_backed_up"] = json!(clock::rfc3339_seconds(time));
+    }
+    if let Some(schedule) = Schedule::of(cluster, &broker.config.maintenance) {
+        attributes["security_updates"] = json!(format!("{} UTC", schedule.window));
     }
     if !notices.is_empty() {
         attributes["notices"] = json!(notices.join("; "));

@@ -11,8 +11,8 @@ use crate::driver::{NodeFacts, Report};
 use crate::model::bounds::{MAX_ITEMS, bounded, bounded_to, claims_per_node, cut};
 use crate::model::clock::{Millis, after};
 use crate::model::record::{
-    Chore, Cluster, Consent, DiskLoss, Domain, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest,
-    Settings, SlotState, Stage, WaitingVolumes,
+    Chore, Cluster, Consent, DiskLoss, Domain, Drift, Health, LONGEST_GAP, Loss, Patches,
+    ReplaceRequest, Settings, SlotState, Stage, WaitingVolumes,
 };
 use crate::model::situation::Situation;
 
@@ -170,6 +170,10 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         let (build, shared) = ("unknown".to_owned(), at.policy.shared(cluster).clone());
         cluster.settings = Some(Settings { build, shared });
     }
+    cluster.patches.get_or_insert_with(|| Patches {
+        is_retrofitted: true,
+        ..Patches::new(now)
+    });
     // The backoff of a repair that is no longer needed must not delay the next one.
     if cluster.is_settled && report.drift == Drift::None && health.problems.is_empty() {
         cluster

@@ -16,8 +16,8 @@ pub(crate) use self::restore::{restore, undelete};
 use crate::model::clock::Millis;
 use crate::model::parameters::{Parameters, invalid};
 use crate::model::record::{
-    Cluster, Consent, Drift, Operation, OperationKind, Phase, ReplaceRequest, Shape, SlotState,
-    Volumes,
+    Cluster, Consent, Drift, Operation, OperationKind, Patches, Phase, ReplaceRequest, Shape,
+    SlotState, Volumes,
 };
 use crate::model::rejection::Rejection;
 
@@ -96,6 +96,7 @@ pub(crate) fn create(
         upgrade: None,
         reconfiguration: None,
         maintenance: None,
+        patches: Some(Patches::new(now)),
         sweep_at: None,
         purge_at: None,
         has_broker_login: true,

@@ -8,8 +8,7 @@ use config::broker::{BrokerConfig, Operations};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::turns::{NextTry, RunningTasks, awaited, is_interrupted, next_try};
-use crate::decisions::gate;
-use crate::decisions::slots;
+use crate::decisions::{gate, patches, slots};
 use crate::model::clock::{Millis, after, plausible};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{
@@ -245,7 +244,10 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
             ),
             (Chore::Upgrade, rollout(Subject::Release)),
             (Chore::Reconfigure, rollout(Subject::Settings)),
-            (Chore::Maintain, rollout(Subject::Hosts)),
+            (
+                Chore::Maintain,
+                rollout(Subject::Hosts).or_else(|| patches::due(cluster, &config.maintenance, now)),
+            ),
             (Chore::Repair, needs_repair(cluster, at).then_some(0)),
             (Chore::Check, Some(check)),
             (Chore::Backup, (!every.is_zero()).then_some(backup)),
@@ -326,7 +328,7 @@ pub(crate) fn retry_in(
 
 #[cfg(test)]
 mod tests {
-    use config::broker::Window;
+    use config::broker::WindowChoice;
 
     use super::*;
     use crate::fixtures::{self, HOUR, MINUTE, MONDAY, down};
@@ -347,7 +349,7 @@ mod tests {
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY));
         cluster.drift = Drift::Destructive;
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY + 122 * HOUR));
-        cluster.shape.parameters.maintenance_window = Window::parse("03:00-04:00").ok();
+        cluster.shape.parameters.maintenance_window = WindowChoice::parse("03:00-04:00").ok();
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY + 3 * HOUR));
         cluster.slots[4].state = SlotState::Dead;
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY));

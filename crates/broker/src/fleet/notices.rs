@@ -3,7 +3,7 @@
 use config::roles::Role;
 use tenant_api::VolumeUsage;
 
-use crate::decisions::{gate, volumes};
+use crate::decisions::{gate, patches, volumes};
 use crate::model::clock::{DAY, Millis, rfc3339, rfc3339_seconds};
 use crate::model::record::{Chore, Cluster, Phase, Slot, SlotState, VolumeBackup, WaitingVolumes};
 use crate::model::situation::Situation;
@@ -25,6 +25,7 @@ pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
             .flat_map(|it| it.tenant_problems.clone()),
     );
     notices.extend(of_full_volumes(cluster));
+    notices.extend(of_patches(cluster, at));
     let (shape, shared) = (
         &cluster.shape,
         cluster
@@ -52,6 +53,21 @@ pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
         }
     }
     notices
+}
+
+/// Announces the first security updates of a cluster that had none, and reports those that the tenant's objects have blocked.
+fn of_patches(cluster: &Cluster, at: &Situation<'_>) -> Option<String> {
+    let next = rfc3339_seconds(patches::next(cluster, &at.config.maintenance, at.now)?);
+    let state = cluster.patches.as_ref()?;
+    if let Some(failure) = state.failure.as_ref().filter(|it| it.is_tenants()) {
+        return Some(format!(
+            "security updates are blocked, and are tried again from {next}: {}",
+            failure.for_tenant()
+        ));
+    }
+    (state.is_retrofitted && state.finished.is_none()).then(|| {
+        format!("from {next} on, the hosts get security updates every week, and reboot one at a time if those need it: to choose the time, set the parameter `maintenance_window`, or set it to `never`")
+    })
 }
 
 fn of_full_volumes(cluster: &Cluster) -> impl Iterator<Item = String> {

@@ -2,6 +2,7 @@
 
 use super::{Problem, Reporter, notices, verb};
 use crate::decisions::health;
+use crate::decisions::patches::Schedule;
 use crate::decisions::schedule::{self, Task};
 use crate::decisions::{control_plane, gate, limits, volumes};
 use crate::model::clock::{DAY, Millis, after};
@@ -61,6 +62,13 @@ impl Reporter<'_> {
             if let Some(UpgradeState::Failed(error)) = cluster.upgrade.as_ref().map(|it| &it.state)
             {
                 problems.push(problem("upgrade", 1, error));
+            }
+            if let Some(patches) = &cluster.patches
+                && let Some(failure) = patches.failure.as_ref().filter(|it| !it.is_tenants())
+                && Schedule::of(cluster, &self.at.config.maintenance).is_some()
+            {
+                let text = format!("its security updates have failed: {failure}");
+                problems.push(problem("maintain", patches.failures, &text));
             }
             // No check runs beside an operation, which has a timeout of its own.
             if health::is_overdue(cluster, &self.at) && !(is_claimed && cluster.progress.is_some())

@@ -192,6 +192,9 @@ pub struct Details {
     pub checked: Option<Seconds>,
     /// `None`: any time.
     pub maintenance_window: Option<Window>,
+    /// The window of its scheduled security updates, unless those are declined.
+    #[serde(default)]
+    pub patch_window: Option<Window>,
     /// Oldest first.
     pub nodes: Vec<Node>,
     /// Newest first.

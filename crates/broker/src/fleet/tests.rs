@@ -69,7 +69,7 @@ fn the_progress_of_a_task_that_no_broker_runs_is_not_shown() {
 fn an_upgrade_is_due_when_the_window_opens() {
     let fleet = report(&fixtures::running(), Some(fixtures::rollout()), MONDAY);
     let (task, at) = (Chore::Upgrade, seconds(MONDAY + 122 * HOUR));
-    assert_eq!(fleet.clusters[0].due.last(), Some(&Due { task, at }));
+    assert!(fleet.clusters[0].due.contains(&Due { task, at }));
     assert_eq!(fleet.upgrade.unwrap().waiting[0].until, Some(at));
 }
 

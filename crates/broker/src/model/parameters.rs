@@ -6,7 +6,7 @@ mod volumes;
 
 use std::time::Duration;
 
-use config::broker::Window;
+use config::broker::WindowChoice;
 use config::error::quoted;
 use config::net::parse_duration;
 use config::plans::Size;
@@ -34,9 +34,9 @@ pub struct Parameters {
     /// The size of the hosts that run pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<Size>,
-    /// When upgrades and disruptive repairs may start.
+    /// When security updates, upgrades and disruptive repairs may start.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub maintenance_window: Option<Window>,
+    pub maintenance_window: Option<WindowChoice>,
     /// The instance ID or name of a deleted cluster to restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<String>,

@@ -212,7 +212,12 @@ impl Backend for Simulated<'_> {
         self.install(desired, context)
     }
 
-    fn maintain(&self, _: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
+    fn maintain(
+        &self,
+        _: &Desired<'_>,
+        _: Option<config::broker::Window>,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
         context.approve(true);
         self.wait(60_000, FailureKind::Step).map(drop)
     }

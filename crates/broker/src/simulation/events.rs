@@ -1,6 +1,6 @@
 //! What tenants, operators and bad luck do.
 
-use config::broker::{Release, Window};
+use config::broker::{Release, WindowChoice};
 use config::roles::Role;
 
 use super::world::{Faults, MINUTE, Machine, RACKS, Site, State, World, revision};
@@ -91,7 +91,7 @@ impl World {
             ..Order::default()
         };
         order.parameters.workers = (plan != "single").then(|| 1 + self.below(5) as usize);
-        order.parameters.maintenance_window = Window::parse("02:00-23:00")
+        order.parameters.maintenance_window = WindowChoice::parse("02:00-23:00")
             .ok()
             .filter(|_| self.below(3) == 0);
         let mut cluster =

@@ -95,6 +95,7 @@ pub(crate) fn order_of(cluster: &Cluster, shape: &Shape, release: &Release) -> C
         upgrade: None,
         reconfiguration: None,
         maintenance: None,
+        patches: None,
         sweep_at: None,
         purge_at: None,
         has_broker_login: cluster.wants_broker_login(release),

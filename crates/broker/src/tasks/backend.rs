@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::broker::{Release, Template};
+use config::broker::{Release, Template, Window};
 
 use crate::decisions::gate::Permit;
 use crate::driver::{
@@ -48,7 +48,12 @@ pub(crate) trait Backend: Sync {
     fn release(&self, request: &provider::Release, permit: &Permit) -> Result<(), Failure>;
 
     fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure>;
-    fn maintain(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure>;
+    fn maintain(
+        &self,
+        desired: &Desired<'_>,
+        window: Option<Window>,
+        context: &dyn Context,
+    ) -> Result<(), Failure>;
     fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure>;
     fn restore(
         &self,

@@ -1,7 +1,7 @@
 //! One attempt at work that the broker starts by itself.
 
 use super::session::Session;
-use super::{attempt, backup, converge, hosts, order, replace, rollout, superseded};
+use super::{attempt, backup, converge, hosts, order, patches, replace, rollout, superseded};
 use crate::model::clock::Millis;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Attempt, Chore, Cluster, Drift, Phase, Subject, Upgrade};
@@ -13,6 +13,14 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
         Chore::Replace => replace::run(session),
         Chore::Upgrade => rollout::run(session, chore, Subject::Release),
         Chore::Reconfigure => rollout::run(session, chore, Subject::Settings),
+        Chore::Maintain
+            if !session
+                .cluster()
+                .maintenance
+                .is_some_and(|it| it.is_active()) =>
+        {
+            patches::run_scheduled(session)
+        }
         Chore::Maintain => rollout::run(session, chore, Subject::Hosts),
         Chore::Repair => converge::reconcile(session, "Repairing the cluster"),
         Chore::Check => session
@@ -40,7 +48,7 @@ fn record(cluster: &mut Cluster, chore: Chore, failure: Option<&Failure>, now: M
         true => cluster.volumes.progress = None,
         false => cluster.progress = None,
     }
-    // A rollout's result is in the cluster's part.
+    // A rollout's result is in the cluster's part, and that of scheduled updates in its `patches`.
     let is_concluded = |subject| !cluster.part(subject).is_some_and(Upgrade::is_active);
     let failure = match (chore, failure.map(|it| it.kind)) {
         (_, Some(FailureKind::Cancelled)) => return,

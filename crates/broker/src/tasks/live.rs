@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{io, iter, thread};
 
+use config::broker::Window;
 use config::cluster::Ssh;
 use deletion::{Asset, Deletion};
 
@@ -185,8 +186,15 @@ impl Backend for Claim<'_> {
         self.after_installation(desired, result)
     }
 
-    fn maintain(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
-        self.broker.driver.maintain(&self.target(desired), context)
+    fn maintain(
+        &self,
+        desired: &Desired<'_>,
+        window: Option<Window>,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        self.broker
+            .driver
+            .maintain(&self.target(desired), window, context)
     }
 
     fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure> {

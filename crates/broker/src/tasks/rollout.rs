@@ -1,7 +1,7 @@
 //! One cluster's part in a rollout: the change, the checks after it, and the rollback of settings that fail them.
 
-use super::session::{Call, Session};
-use super::{Desired, attempt, cancelled, converge};
+use super::session::Session;
+use super::{Desired, attempt, cancelled, converge, patches};
 use crate::decisions::rollout;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Chore, Cluster, Drift, RolloutState, Subject, Upgrade, UpgradeState};
@@ -32,7 +32,7 @@ pub(super) fn run(session: &Session<'_>, chore: Chore, subject: Subject) -> Resu
     let result = attempt(session.job, || match subject {
         Subject::Release => converge::upgrade(session, &part.release),
         Subject::Settings => converge::reconcile(session, "Applying new settings"),
-        Subject::Hosts => maintain(session),
+        Subject::Hosts => patches::run(session, None),
     });
     let failure = result.as_ref().err();
     // On a single host, the lock may be the tenant's, so the rollout waits for it only for a while.
@@ -62,17 +62,6 @@ pub(super) fn run(session: &Session<'_>, chore: Chore, subject: Subject) -> Resu
         ),
     }
     result
-}
-
-/// It leaves the cluster unsettled, so a repair uncordons a worker on which it has failed.
-fn maintain(session: &Session<'_>) -> Result<(), Failure> {
-    let cluster = session.cluster();
-    let call = Call {
-        installs: Some(&cluster.release),
-        may_disrupt: true,
-        ..session.call("Patching the hosts")
-    };
-    session.backend.maintain(&session.desired(&cluster), &call)
 }
 
 /// The part's state after a last look at the rollout and the cluster.

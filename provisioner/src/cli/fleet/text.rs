@@ -219,6 +219,10 @@ pub(super) fn details(details: &Details) -> String {
             "Window:",
             Some(window.map_or("any time".to_owned(), |it| format!("{it} UTC"))),
         ),
+        (
+            "Patches:",
+            details.patch_window.map(|it| format!("{it} UTC")),
+        ),
         ("Checked:", details.checked.map(|it| relative(it, now))),
         ("Certificates:", cluster.certificate_days.map(expiry)),
         (

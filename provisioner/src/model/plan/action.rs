@@ -51,6 +51,8 @@ pub(crate) enum Action {
     Volume(VolumeChange),
     /// The host gets the size that the file says.
     Resize,
+    /// The host gets its distribution's security updates.
+    Patch,
     /// The host is patched, and rebooted if necessary.
     Maintain(Maintenance),
     /// Something happens to the platform's store, broker or pool.

@@ -32,7 +32,7 @@ pub(crate) enum Phase {
     Routers,
     /// The platform's brokers are installed or updated.
     Broker,
-    /// The platform's off-site backups are scheduled.
+    /// The platform's off-site backups and security updates are scheduled.
     Backups,
     /// The platform's rotated secrets replace the old ones.
     Secrets,
@@ -186,7 +186,7 @@ impl Phase {
             Self::Setup => &["tools", "certificates"],
             Self::Routers => &["router"],
             Self::Broker => &["broker"],
-            Self::Backups => &["off-site backups"],
+            Self::Backups => &["off-site backups", "security updates"],
             Self::Inventory
             | Self::Packages
             | Self::Bundle

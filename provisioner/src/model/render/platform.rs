@@ -2,6 +2,7 @@
 
 pub(crate) mod broker;
 pub(crate) mod offsite;
+pub(crate) mod patches;
 mod record;
 mod router;
 
@@ -107,6 +108,8 @@ pub(crate) struct Source {
     pub(crate) has_secrets_serial: bool,
     /// Whether it adopts clusters on hosts that are not the pool's.
     pub(crate) has_provider_adoption: bool,
+    /// Whether it has [`Capability::Patches`](linking::capability::Capability::Patches).
+    pub(crate) has_patches: bool,
 }
 
 /// Never its secrets.
@@ -156,6 +159,9 @@ impl Platform {
         add("broker", has_broker, &|| broker::component(self, host));
         add("off-site backups", has_broker && has_replication, &|| {
             offsite::component(self)
+        });
+        add("security updates", self.source.has_patches, &|| {
+            patches::component(self, host)
         });
         add("broker route", has_router, &|| router::broker_route(self));
         components

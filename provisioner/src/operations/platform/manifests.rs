@@ -13,7 +13,7 @@ use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
 use crate::model::render::platform::broker::PLANS;
-use crate::model::render::platform::offsite;
+use crate::model::render::platform::{offsite, patches};
 use crate::planning::survey::Wanted;
 
 /// The spec with the installed releases, whose manifests are written to `scratch`. It cannot change a host.
@@ -42,10 +42,14 @@ pub(crate) fn with_installed_bundles(
     }
     spec.catalog.value.releases = releases;
     spec.bundle.clone_from(&spec.catalog.value.latest().bundle);
-    let timer = format!("{}/{}", layout::UNITS, offsite::TIMER);
+    let has_unit = |unit: &str| {
+        let path = format!("{}/{unit}", layout::UNITS);
+        site.run(host, &["test", "-e", &path], "").is_ok()
+    };
     let mut wanted = Wanted::platform(spec)?;
-    wanted.set_replication(
-        record.has_shared_broker || site.run(host, &["test", "-e", &timer], "").is_ok(),
+    wanted.set_capabilities(
+        record.has_shared_broker || has_unit(offsite::TIMER),
+        has_unit(patches::TIMER),
     );
     Ok(wanted)
 }

@@ -11,7 +11,7 @@ use config::broker::parse_settings;
 use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use serde::Serialize;
 
-use super::{Wanted, installed, scheduled};
+use super::{Wanted, installed, patches, scheduled};
 use crate::backup::platform::BACKUPS;
 use crate::checks::health::{self, delegation};
 use crate::host::environment::Environment;
@@ -34,6 +34,7 @@ use crate::planning::survey::platform::pending::{PendingWork, RunMarker, Situati
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The name of the query for a host's version of Gatehouse.
 const FREE_SPACE: &str = "free-space";
+const PATCHES: &str = "patches";
 const VERSION: &str = "gatehouse-version";
 
 /// It serializes to the output of `provisioner platform status --json`.
@@ -199,6 +200,7 @@ fn inspect(
             (FREE_SPACE.to_owned(), Call::Command(free_space)),
             ("probe".to_owned(), Call::Command(probe)),
             (VERSION.to_owned(), Call::Command(version)),
+            (PATCHES.to_owned(), Call::File(patches::State::path())),
             (FLEET.to_owned(), Call::Command(fleet_query())),
         ]
         .into(),
@@ -302,6 +304,27 @@ fn inspect(
             is_full
                 .then(|| "the pool has no free host, so orders and replacements fail".to_owned()),
         );
+    }
+    // These are not among the hosts' problems, which `apply` waits for.
+    for seen in &view.hosts {
+        let state = seen.facts.answer(PATCHES);
+        let Some(state) = state.and_then(|it| serde_json::from_str::<patches::State>(it).ok())
+        else {
+            continue;
+        };
+        let name = &seen.host.name;
+        broker_problems.extend(state.patches.failure.map(|it| {
+            format!(
+                "the security updates of {name} have failed ({}): see `journalctl -u gatehouse-patch` there",
+                untrusted::line(&it.message)
+            )
+        }));
+        warnings.extend(state.postponed.map(|it| {
+            format!(
+                "the security updates of {name} were postponed: {}",
+                untrusted::line(&it)
+            )
+        }));
     }
     let pending = pending_work(&view, &platform.record);
     let remedy = pending.as_ref().map_or_else(

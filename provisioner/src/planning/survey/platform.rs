@@ -109,12 +109,14 @@ impl Wanted {
             has_replication,
             has_secrets_serial,
             has_provider_adoption,
+            has_patches,
         ] = [
             Capability::Generation,
             Capability::Unbind,
             Capability::Replication,
             Capability::SecretsSerial,
             Capability::ProviderAdoption,
+            Capability::Patches,
         ]
         .map(|it| !bundle.binary_lacks("provisioner", it));
         ensure!(
@@ -125,6 +127,17 @@ impl Wanted {
         ensure!(
             spec.deny.is_empty() || !bundle.binary_lacks("nodeguard", Capability::DenyList),
             "the node guard in {} is too old for `deny`: create a new bundle, or remove the setting",
+            path.display()
+        );
+        ensure!(
+            has_patches
+                || spec
+                    .broker
+                    .value
+                    .maintenance
+                    .window
+                    .is_none_or(|it| it.window().is_some()),
+            "the broker in {} is too old for the window `never`, and schedules no updates: create a new bundle, or remove the setting",
             path.display()
         );
         let mut oidc = spec.broker.value.oidc.iter();
@@ -188,14 +201,15 @@ impl Wanted {
             has_replication,
             has_secrets_serial,
             has_provider_adoption,
+            has_patches,
         }));
         Ok(wanted)
     }
 
     /// For a spec whose bundles have only their manifests, and so do not show what their binaries support.
-    pub(crate) fn set_replication(&mut self, has_replication: bool) {
+    pub(crate) fn set_capabilities(&mut self, has_replication: bool, has_patches: bool) {
         if let Some(source) = self.platform.as_mut().and_then(Arc::get_mut) {
-            source.has_replication = has_replication;
+            (source.has_replication, source.has_patches) = (has_replication, has_patches);
         }
     }
 

@@ -33,7 +33,8 @@ done
 set_clock 400
 
 describe edge-1 edge-2 edge-3
-sed -i 's/cluster: {/&edge: {mutual_tls: false}, /; s/broker: {/&maintenance: {check_every: 20s}, backups: {every: 0}, /' platform.yaml
+# A step of the clock could end in a maintenance window, and the file's command would reboot the cluster.
+sed -i 's/cluster: {/&edge: {mutual_tls: false}, /; s/broker: {/&maintenance: {check_every: 20s, window: never}, backups: {every: 0}, /' platform.yaml
 apply
 dns edge-1 edge-2 edge-3
 for days in $(seq 360 -40 0); do

@@ -14,7 +14,7 @@ use super::super::tree::Tree;
 use super::kernel;
 use crate::facts::{Load, Machine};
 
-pub(super) fn look(tree: &Tree) -> Machine {
+pub(in crate::host) fn look(tree: &Tree) -> Machine {
     let text = |path: &str| {
         let place = tree.at(path).ok();
         place

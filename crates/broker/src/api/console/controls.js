@@ -139,7 +139,7 @@ export function maintenanceWindow(parameter) {
   const days = DAYS.map((it) => box("checkbox", "window_day", it, Boolean(isUsual) && listed.includes(it)));
   const start = input({ name: "window_start", type: "time", value: from || "22:00" });
   const end = input({ name: "window_end", type: "time", value: to || "04:00" });
-  const hint = "The days on which upgrades and disruptive repairs may start. Without a day, the operator's window applies";
+  const hint = "The days on which security updates, upgrades and disruptive repairs may start. Without a day, the platform chooses";
   const node = group(parameter.label, hint, h("div", { class: "row days" }, ...days.map((it) => choice(it, it.value))), h("div", { class: "row" }, field("From (UTC)", start), field("Until (UTC)", end)));
   return { node, read: () => (checked(days).length > 0 ? `${checked(days).join()} ${start.value}-${end.value}` : undefined) };
 }

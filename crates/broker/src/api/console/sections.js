@@ -65,6 +65,7 @@ export function overview(cluster) {
     fact("Kubernetes", cluster.upgrade === null ? cluster.kubernetes : `${cluster.kubernetes} (${offer} is available)`),
     fact("Workers", `${cluster.workers} × ${cluster.size}`),
     fact("Last health check", cluster.checked === null ? "None" : moment(cluster.checked)),
+    fact("Security updates", cluster.security_updates ? `${cluster.security_updates.window} UTC` : "Not scheduled"),
     fact("API", copyable(cluster.api), "wide"),
     fact("Host names for applications", copyable(cluster.apps), "wide"),
   ];

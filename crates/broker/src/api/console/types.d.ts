@@ -56,6 +56,7 @@ export interface Cluster extends Summary {
   backups: string[];
   history: Operation[];
   undelete_seconds: number;
+  security_updates?: { window: string; next: string };
 }
 
 export interface ResourceUsage { cpus: number; cpu_percent: number; memory_bytes: number; memory_used_bytes: number; disk_bytes: number; disk_used_bytes: number }

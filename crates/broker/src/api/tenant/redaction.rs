@@ -50,6 +50,7 @@ pub(super) fn cluster(mut full: Cluster, role: Role) -> Cluster {
         history: Vec::new(),
         undelete_seconds: full.undelete_seconds,
         applications: None,
+        security_updates: full.security_updates,
         role: full.role,
     }
 }

@@ -10,6 +10,7 @@ use tenant_api::{self as wire, State};
 
 use crate::api::catalog;
 use crate::api::response::describe_in;
+use crate::decisions::patches::{self, Schedule};
 use crate::decisions::{applications, gate};
 use crate::driver::{ReleaseFeatures, RestorePoint};
 use crate::fleet::{self, Condition, notices};
@@ -166,8 +167,17 @@ pub(super) fn cluster(
         undelete_seconds: at.config.backups.undelete_within.as_secs(),
         applications: health
             .and_then(|it| it.applications.as_ref().map(applications::with_commands)),
+        security_updates: security_updates(cluster, at),
         role: None,
     }
+}
+
+fn security_updates(cluster: &Cluster, at: &Situation<'_>) -> Option<wire::SecurityUpdates> {
+    let config = &at.config.maintenance;
+    Some(wire::SecurityUpdates {
+        window: Schedule::of(cluster, config)?.window.to_string(),
+        next: rfc3339_seconds(patches::next(cluster, config, at.now)?),
+    })
 }
 
 /// The parameter `domains`, in lower case.

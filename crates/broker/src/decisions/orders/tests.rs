@@ -1,4 +1,4 @@
-use config::broker::Window;
+use config::broker::WindowChoice;
 use config::plans::Size;
 
 use super::*;
@@ -68,7 +68,7 @@ fn a_repeated_update_is_one_operation_and_another_is_busy() {
 fn a_new_window_changes_no_host_even_if_the_plans_defaults_have_changed() {
     let (mut cluster, mut plans, mut change) = (fixtures::running(), plans(), Change::default());
     (plans.plans[1].workers, plans.plans[1].masters) = (4, 1);
-    change.parameters.maintenance_window = Window::parse("01:00-02:00").ok();
+    change.parameters.maintenance_window = WindowChoice::parse("01:00-02:00").ok();
     update(&mut cluster, &change, &plans, MONDAY).unwrap();
     assert!(!cluster.operation.is_in_progress());
     assert_eq!(cluster.shape.parameters, change.parameters);

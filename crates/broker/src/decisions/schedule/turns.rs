@@ -81,7 +81,8 @@ pub(super) fn is_request_next(cluster: &Cluster, at: &Situation<'_>) -> bool {
 pub(super) fn chore_ahead(cluster: &Cluster, at: &Situation<'_>) -> Option<Chore> {
     let ahead = rivals(cluster, at).find(|(due, chore)| match chore {
         Chore::Replace => cluster.operation.failures > 0 && *due <= at.now,
-        Chore::Upgrade | Chore::Reconfigure | Chore::Maintain => true,
+        Chore::Upgrade | Chore::Reconfigure => true,
+        Chore::Maintain => cluster.part(Subject::Hosts).is_some_and(Upgrade::is_active),
         _ => false,
     });
     ahead.map(|it| it.1)

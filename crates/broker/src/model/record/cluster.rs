@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use config::broker::{Maintenance, Release, Template};
+use config::broker::{Maintenance, Release, Template, Window};
 use config::plans::{Plan, Size};
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
@@ -108,6 +108,9 @@ pub struct Cluster {
     pub reconfiguration: Option<Upgrade>,
     /// Its part in the latest maintenance of hosts that reached it.
     pub maintenance: Option<Upgrade>,
+    /// Its scheduled security updates. The record of an earlier release gets them with its next health check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patches: Option<super::Patches>,
     /// When to ask the provider once more for hosts that an interrupted `acquire` created.
     pub sweep_at: Option<Millis>,
     /// When the record and the backups of a deleted cluster are removed.
@@ -478,8 +481,13 @@ impl Cluster {
     /// The first moment from `now` on at which its maintenance window is open.
     #[must_use]
     pub fn window_opens(&self, config: &Maintenance, now: Millis) -> Millis {
-        let window = self.shape.parameters.maintenance_window.or(config.window);
-        window.map_or(now, |it| it.next_open(now))
+        self.window(config).map_or(now, |it| it.next_open(now))
+    }
+
+    /// The window for upgrades and disruptive repairs. `None` is any time.
+    pub(crate) fn window(&self, config: &Maintenance) -> Option<Window> {
+        let choices = [self.shape.parameters.maintenance_window, config.window];
+        choices.into_iter().find_map(|it| it?.window())
     }
 
     /// The hosts that count against its tenant's quota. A deleted cluster counts with none for as long as it has backups.

@@ -521,7 +521,7 @@ impl World {
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),
             Action::Volume(change) => self.change_volumes(host, change, MoveProgress::Complete)?,
             Action::Resize => self.resize(host)?,
-            Action::Maintain(_) | Action::Platform(_) => {
+            Action::Patch | Action::Maintain(_) | Action::Platform(_) => {
                 unreachable!("`apply` does not plan these")
             }
             Action::Registry(change) => self.change_registry(host, change)?,

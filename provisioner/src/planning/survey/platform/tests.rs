@@ -65,6 +65,7 @@ pub(crate) fn source_of(text: &str) -> Arc<Source> {
         has_replication: true,
         has_secrets_serial: true,
         has_provider_adoption: true,
+        has_patches: true,
     })
 }
 
