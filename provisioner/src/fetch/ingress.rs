@@ -52,14 +52,16 @@ async fn fault_of(
     Ok(None)
 }
 
-/// The release before `version`. The search ends at the version that has run in a cluster.
+/// The release before `version`. The search ends at the oldest version that has run in a cluster.
 async fn preceding(
     downloads: &Downloads,
     mut version: Version,
     architecture: Architecture,
 ) -> Result<Option<Version>> {
-    let tested = components::named(NAME).and_then(|it| Version::parse(it.tested.as_ref()?).ok());
-    let Some(tested) = tested else {
+    let tested = components::named(NAME)
+        .into_iter()
+        .flat_map(|it| it.also_tested.iter().chain(&it.tested));
+    let Some(tested) = tested.filter_map(|it| Version::parse(it).ok()).min() else {
         return Ok(None);
     };
     while version > tested {

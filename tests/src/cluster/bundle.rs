@@ -386,7 +386,7 @@ impl Sources {
             ),
             (
                 "nginx-ingress",
-                "5.8.1+double",
+                "5.8.2+double",
                 Image::ingress_f5(&self.parts)?,
             ),
             ("linkerd", LINKERD, Image::linkerd_controller(&self.parts)?),

@@ -258,7 +258,7 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
     };
     let unusable = TEMPLATE.replace(" Host $host;", " Host {{$vhost}};");
     let conditional = " Host {{if $vhost}}{{$vhost}}{{else}}$host{{end}};";
-    publish("5.8.2", &TEMPLATE.replace(" Host $host;", conditional));
+    publish("5.8.3", &TEMPLATE.replace(" Host $host;", conditional));
     publish("5.9.0", &unusable);
     let output = scene.create(&files, "default.tar");
     well(&output);
@@ -273,7 +273,7 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
         output.stdout
     );
     for warning in [
-        "nginx-ingress 5.8.2 (5.5.4 has run)",
+        "nginx-ingress 5.8.3 (5.8.2 has run)",
         "gets no more patches, because 5.9.0 is released",
     ] {
         assert!(output.stderr.contains(warning), "{}", output.stderr);
@@ -290,7 +290,7 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
         assert!(!scene.at("rejected.tar").exists());
     }
 
-    for version in ["5.8.1", "5.8.2"] {
+    for version in ["5.8.2", "5.8.3"] {
         publish(version, &unusable);
     }
     for version in ["5.7.0", "5.7.1"] {
@@ -300,9 +300,9 @@ fn a_default_bundle_needs_no_api_and_says_what_has_not_run() {
     let output = scene.create(&files, "older.tar");
     well(&output);
     for warning in [
-        "nginx-ingress 5.8.2 cannot be used",
+        "nginx-ingress 5.8.3 cannot be used",
         "nginx-ingress 5.7.1 lacks NGINX's security fixes of November",
-        "goes back from 5.8.2",
+        "goes back from 5.8.3",
     ] {
         assert!(output.stderr.contains(warning), "{}", output.stderr);
     }

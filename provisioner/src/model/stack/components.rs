@@ -28,7 +28,7 @@ pub(crate) struct Component {
     pub tested: Option<String>,
     /// The newest patches of older minor versions that have run.
     #[serde(default)]
-    also_tested: Vec<String>,
+    pub also_tested: Vec<String>,
     /// Whether its project patches only its newest minor version.
     #[serde(default)]
     pub is_abandoned_with_next_minor: bool,

@@ -122,7 +122,7 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
                     endpoints(cluster, namespace, service, &backend["port"]),
                 );
                 let locations = hosts.entry(host.to_owned()).or_default();
-                for location in locations_of(path, flags.is_f5) {
+                for location in locations_of(path, template) {
                     // The oldest Ingress has it.
                     locations.entry(location).or_insert_with(|| Location {
                         upstream: upstream.clone(),
@@ -224,15 +224,18 @@ fn is_plain(host: &str) -> bool {
         .all(|it| it.is_ascii_alphanumeric() || b"._-*".contains(&it))
 }
 
-/// `Exact` is one, `Prefix` is a path and everything below it. For F5's controller it is any path that starts the same.
-fn locations_of(path: &Value, is_f5: bool) -> Vec<String> {
+/// `Exact` is one, `Prefix` is a path and everything below it. F5's controller treats the other types alike, and
+/// its own template matches any path that starts the same.
+fn locations_of(path: &Value, template: Option<&str>) -> Vec<String> {
     let text = path["path"].as_str().unwrap_or("/");
     let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
     let whole = quoted.trim_end_matches('/');
+    let has_segments =
+        template.map_or(path["pathType"] == "Prefix", |it| it.contains("{{$match}}"));
     match path["pathType"].as_str() {
         Some("Exact") => vec![format!("= \"{quoted}\"")],
         _ if whole.is_empty() => vec!["/".to_owned()],
-        Some("Prefix") if !is_f5 => vec![format!("= \"{whole}\""), format!("\"{whole}/\"")],
+        _ if has_segments => vec![format!("= \"{whole}\""), format!("\"{whole}/\"")],
         _ => vec![format!("\"{quoted}\"")],
     }
 }

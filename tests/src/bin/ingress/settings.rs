@@ -51,6 +51,10 @@ impl Settings {
              proxy_buffering {buffering}; proxy_set_header X-Forwarded-Proto {scheme};\n{}\naccess_log /dev/stdout;\n",
             get("http-snippets", "")
         );
+        // The original fails if the snippets have it too, as they do in the bundles of earlier releases.
+        if get("http2", "false") == "true" && !http.contains("http2 on;") {
+            http += "http2 on;\n";
+        }
         // What precedes the image's own template is for closed Ingresses.
         let own = template
             .split_once("{{else}}\n")

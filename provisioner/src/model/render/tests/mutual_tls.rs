@@ -169,6 +169,25 @@ fn a_controller_that_needs_one_valid_ingress_to_start_has_one() {
 }
 
 #[test]
+fn http2_is_switched_on_only_where_the_controller_does_not() {
+    for (version, expected) in [("5.6.3", true), ("5.7.0", false), ("5.8.2", false)] {
+        let mut cluster = cluster(Stage::Enforced, "");
+        let versions = &mut cluster.stack.versions;
+        versions.insert("images/ingress-f5.tar".into(), version.into());
+        let f5 = config::cluster::IngressController::F5;
+        let objects = ingress::controller(f5, &cluster.spec, &cluster.stack, "image").objects;
+        let snippets = objects
+            .iter()
+            .find_map(|it| it["data"]["http-snippets"].as_str());
+        assert_eq!(
+            snippets.unwrap().contains("http2 on;"),
+            expected,
+            "{version}"
+        );
+    }
+}
+
+#[test]
 fn keepalive_min_timeout_is_set_once_and_only_where_nginx_has_it() {
     let own = "ingress_config: {f5: {http-snippets: 'keepalive_min_timeout 5s;'}}";
     for (version, more, expected) in [("4.0.0", "", 0), ("4.0.1", "", 1), ("5.5.4", own, 1)] {

@@ -124,8 +124,10 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         snippets += &forwarded::http_snippet(spec);
         snippets.extend(fallback::server(spec, HTTP));
     }
-    if !stack.has_old_binaries && super::has_http2(IngressController::F5, stack) {
-        // The key `http2` covers only servers with `tls:`.
+    // Before 5.7, the key `http2` covers only servers with `tls:`. Later it writes this directive, and NGINX rejects a second one.
+    let version = stack.version(stack::ingress::image(IngressController::F5));
+    let lacks_http2 = version.is_some_and(|it| it < stack::at(5, 7, 0));
+    if lacks_http2 && !stack.has_old_binaries && super::has_http2(IngressController::F5, stack) {
         snippets += "http2 on;\n";
     }
     snippets += keepalive_across_reloads(spec, stack);

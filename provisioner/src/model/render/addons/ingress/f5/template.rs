@@ -1,6 +1,8 @@
 //! Changes to the template from which F5's controller generates NGINX's configuration. No ConfigMap key enables WebSockets for
 //! all Ingresses, passes the router's forwarded headers on or restricts an Ingress by address, so the image's own template is patched.
 
+mod prefixes;
+
 use super::super::CONNECTION_HEADER;
 use super::super::mutual_tls::{DEFAULT_INCLUDE, PORT, SERVER_INCLUDE};
 
@@ -58,14 +60,34 @@ const OPTIONAL_PATCHES: [[&str; 2]; 4] = [
     ["default_type application/grpc;", "default_type text/plain;"],
     // A brace in a literal path could add a server. Regular expressions are quoted already, and no path has a space.
     [
-        "{{  makeLocationPath $location $.Ingress.Annotations | printf }}",
+        UNQUOTED_PATH,
         r#"{{range split (makeLocationPath $location $.Ingress.Annotations | printf) " "}}{{with .}} {{if eq (slice . 0 1) "/"}}{{printf "%q" .}}{{else}}{{.}}{{end}}{{end}}{{end}}"#,
     ],
 ];
 
-/// From 5.6, an annotation can set the Host header, and `$host` is only the last branch. No older template has this text, so it is
-/// no part of [`revision`].
-const HOST_BRANCH: [&str; 2] = ["{{else}}$host{{end}}", "{{else}}$gatehouse_host{{end}}"];
+/// What follows `location` before release 5.6.
+const UNQUOTED_PATH: &str = "{{  makeLocationPath $location $.Ingress.Annotations | printf }}";
+
+/// The forms that texts have from 5.6 or 5.7 on, each with the older text that it stands for. No older template has them, so they are no
+/// part of [`revision`].
+const NEWER_PATCHES: [(&str, [&str; 2]); 3] = [
+    // Annotations and ConfigMap keys can choose another value, so the variable is only the last branch.
+    (
+        "Host $host;",
+        ["{{else}}$host{{end}}", "{{else}}$gatehouse_host{{end}}"],
+    ),
+    (
+        "X-Forwarded-Port $server_port;",
+        [
+            "{{else}}$server_port{{end}}",
+            "{{else}}$gatehouse_forwarded_port{{end}}",
+        ],
+    ),
+    (
+        "if not $server.GRPCOnly",
+        ["if or (not $server.GRPCOnly) (not $server.SSL)", "if true"],
+    ),
+];
 
 /// Annotations' values that the controller writes unquoted and barely checks. They could add directives, such as a `break` before
 /// the check of the router's certificate, or a server without that check. Older templates lack some of them.
@@ -156,6 +178,11 @@ const HEADERS: [(&str, &str); 4] = [
 /// Names the first directive that differs.
 pub fn check(template: &str) -> Result<(), String> {
     patch(template)?;
+    if !template.contains(UNQUOTED_PATH) && prefixes::patch(template).is_none() {
+        return Err(format!(
+            "/{FILE} writes its locations in an unknown way, so it cannot be patched to match `Prefix` paths by segment"
+        ));
+    }
     for module in ["proxy", "grpc"] {
         let mut locations = None;
         for (header, value) in HEADERS {
@@ -164,8 +191,12 @@ pub fn check(template: &str) -> Result<(), String> {
                 .split(&start)
                 .skip(1)
                 .map(|rest| rest.split([';', '\n']).next().unwrap_or_default());
-            let is_known =
-                |it: &str| it == value || (header == "Host" && it.ends_with(HOST_BRANCH[0]));
+            let is_known = |it: &str| {
+                it == value
+                    || NEWER_PATCHES.iter().any(|(older, [old, _])| {
+                        *older == format!("{header} {value};") && it.ends_with(old)
+                    })
+            };
             if let Some(other) = values.clone().find(|it| !is_known(it)) {
                 return Err(format!(
                     "/{FILE} has `{start}{other}`, and only the value `{value}` can be patched"
@@ -190,20 +221,27 @@ pub fn check(template: &str) -> Result<(), String> {
 pub fn patch(template: &str) -> Result<String, String> {
     let mut text = template.to_owned();
     for Patch { purpose, old, new } in PATCHES {
-        if !text.contains(old) {
+        let has_newer_form = NEWER_PATCHES
+            .iter()
+            .any(|(older, [newer, _])| *older == old && text.contains(newer));
+        if !text.contains(old) && !has_newer_form {
             return Err(format!(
                 "/{FILE} does not contain `{old}`, so it cannot be patched to {purpose}"
             ));
         }
         text = text.replace(old, new);
     }
-    for [old, new] in OPTIONAL_PATCHES.into_iter().chain([HOST_BRANCH]) {
+    for [old, new] in OPTIONAL_PATCHES
+        .into_iter()
+        .chain(NEWER_PATCHES.map(|it| it.1))
+    {
         text = text.replace(old, new);
     }
     for value in UNQUOTED {
         text = text.replace(&["{{", value, "}}"].concat(), &quoted(value));
     }
     let text = text.replace(SNIPPETS, &snippets());
+    let text = prefixes::patch(&text).unwrap_or(text);
     Ok(format!("{}{text}\n{{{{end}}}}\n", closed()))
 }
 
@@ -227,13 +265,37 @@ mod tests {
         let directives =
             HEADERS.map(|(header, value)| format!("proxy_set_header {header} {value};"));
         let others = "if $location.Websocket Connection $connection_upgrade; proxy_set_header X-Forwarded-Host $host;";
-        let template = format!("{}\n{others}", directives.join("\n"));
+        let template = format!(
+            "{}\n{others} location {UNQUOTED_PATH}",
+            directives.join("\n")
+        );
         check(&template).unwrap();
         let conditional =
             template.replace(" Host $host;", " Host {{if $a}}{{$a}}{{else}}$host{{end}};");
         check(&conditional).unwrap();
         let kept = "Host {{if $a}}{{$a}}{{else}}$gatehouse_host{{end}};";
         assert!(patch(&conditional).unwrap().contains(kept));
+        // From 5.7, no header has the plain form.
+        let newer = template
+            .replace(
+                "Host $host;",
+                "Host {{if $a}}$forwarded_host{{else}}$host{{end}};",
+            )
+            .replace(
+                "Port $server_port;",
+                "Port {{if $a}}$forwarded_port{{else}}$server_port{{end}};",
+            );
+        check(&newer).unwrap();
+        let patched = patch(&newer).unwrap();
+        assert!(
+            !patched.contains("}$host{") && !patched.contains("$server_port"),
+            "{patched}"
+        );
+        assert!(
+            check(&template.replace(UNQUOTED_PATH, "{{$path}}"))
+                .unwrap_err()
+                .contains("Prefix")
+        );
         let unknown = template.replace(" Host $host;", " Host {{$a}};");
         assert!(patch(&unknown).is_ok());
         assert!(
