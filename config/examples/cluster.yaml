@@ -55,8 +55,8 @@ routers:
 
 # What may enter besides the cluster's nodes and the routers.
 firewall:
-  mode: enforce           # or audit; default: the cluster's current mode, enforce for a new one
-  ssh_from: [10.0.0.0/28] # default: any source
+  mode: enforce           # or audit; default: enforce
+  ssh_from: [10.0.0.0/28] # default: the routers, and the addresses from which `apply` has run
   expose:                 # default: nothing
     - {name: node-exporter, ports: [9100], from: [10.0.0.9]}
   pods:

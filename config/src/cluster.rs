@@ -72,10 +72,12 @@ pub struct ClusterSpec {
     pub oidc: Option<Oidc>,
     /// Login with the tokens that a broker signs.
     pub broker_login: Option<BrokerLogin>,
-    /// The Pod Security level of namespaces without their own. `None` is `privileged`.
+    /// The Pod Security level of namespaces without their own, if the file names one. See [`pod_security::level`].
     pub pod_security: Option<&'static str>,
     /// Edge routers, which are let in beside the cluster's nodes.
     pub routers: Vec<Router>,
+    /// The addresses of the brokers that manage the cluster.
+    pub brokers: Vec<IpAddr>,
     /// `listeners` of the routers that have it, by name.
     pub router_listeners: BTreeMap<String, Vec<SocketAddr>>,
     /// How routers serve the cluster's public names.
@@ -245,7 +247,12 @@ impl ClusterSpec {
                 JWT_AUTHENTICATORS_SINCE,
             ),
             ("gateway", self.gateway == Gateway::Builtin, 31),
-            ("pod_security", self.pod_security.is_some(), 25),
+            (
+                "pod_security",
+                self.pod_security
+                    .is_some_and(|it| it != pod_security::PRIVILEGED),
+                pod_security::SINCE,
+            ),
         ]
         .into_iter()
         .filter(move |(_, is_set, since)| *is_set && version.minor < *since)

@@ -17,7 +17,9 @@ pub use agree::agree;
 pub use deny::{DenyList, DenySources};
 pub use expose::{Expose, PortRange};
 pub(crate) use inbound::device_pattern;
-pub use inbound::{DevicePattern, INTERNAL_DEVICES, Inbound, InboundMode, SshAccess, Tunnel};
+pub use inbound::{
+    DevicePattern, INTERNAL_DEVICES, Inbound, InboundMode, SshAccess, SshRecovery, Tunnel,
+};
 pub(crate) use peers::ReadRouter;
 pub use peers::{Node, PeerFile, Router};
 pub use protocol::IpProtocol;

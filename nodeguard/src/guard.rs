@@ -7,6 +7,7 @@ mod events;
 mod fast;
 mod flows;
 mod idle;
+mod recovery;
 mod report;
 mod trial;
 
@@ -31,6 +32,7 @@ use crate::lock::Lock;
 use crate::nft::drift::Integrity;
 use crate::nft::{Done, Nft, NftError};
 use crate::policy::Policy;
+use crate::recovery::Recovery;
 use crate::ruleset::Ruleset;
 use crate::safeguard::objections;
 use crate::state::Store;
@@ -62,6 +64,7 @@ pub struct Guard {
     audit: Audit,
     /// When a pending change is rolled back.
     deadline: Deadline,
+    recovery: Recovery,
     /// Why the metrics page is not served, if so.
     page_problem: Option<String>,
     /// Why the last conntrack sweep failed, if it did.
@@ -156,6 +159,7 @@ impl Guard {
             drops: Drops::default(),
             audit: Audit::default(),
             deadline: Deadline::load(&config.runtime),
+            recovery: Recovery::new(Instant::now()),
             page_problem: None,
             sweep_problem: None,
             log: EventLog::new(Instant::now()),
@@ -282,7 +286,10 @@ impl Guard {
             }
         }
         self.follow(loaded.config);
-        let policy = self.with_trial(policy, retry);
+        let mut policy = self.with_trial(policy, retry);
+        if let Some(inbound) = &mut policy.inbound {
+            inbound.is_recovering = self.is_recovering();
+        }
         if policy == self.policy && self.origin == Origin::Files && self.broken.is_none() {
             return Ok(());
         }

@@ -12,6 +12,7 @@ pub mod decision;
 pub mod devices;
 pub mod lock;
 pub mod policy;
+pub mod recovery;
 pub mod ruleset;
 pub mod socket_diag;
 pub mod sockets;

@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(DefaultDeny, NetworkPolicy, EdgeRole, DenyList);
+linking::capabilities!(DefaultDeny, NetworkPolicy, EdgeRole, DenyList, SafeDefaults);
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

@@ -9,6 +9,7 @@
 )]
 mod announced;
 mod metrics_page;
+mod probe;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -77,6 +78,7 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
     let listener =
         Listener::bind(&socket).with_context(|| format!("control socket {}", socket.display()))?;
     let listening = tokio::spawn(answer_questions(listener, ask));
+    let probing = tokio::spawn(probe::run(Arc::clone(&guard)));
     let mut page = MetricsPage::default();
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -96,6 +98,7 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
                     _ = looks.tick() => {
                         let mut guard = lock(&guard);
                         guard.roll_back_if_due();
+                        guard.follow_recovery();
                         guard.mend_nftables();
                         guard.watch_conntrack();
         guard.sweep_flows();
@@ -139,6 +142,8 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
     }
     notify(STOPPING);
     // Removes the socket while this daemon still holds the directory.
+    probing.abort();
+    let _ = probing.await;
     listening.abort();
     let _ = listening.await;
     tracing::info!("stopped; the rules stay in place");

@@ -12,6 +12,10 @@ use crate::policy::access::Trial;
 use crate::policy::counted;
 use crate::policy::inbound::Inbound;
 
+/// What is said while SSH is open for a recovery.
+pub const RECOVERING: &str = "SSH is open to every source, because the sources of `inbound.ssh.from` seem to be lost: it closes when one \
+    of them connects and a server of `inbound.ssh_recovery.probe` is reachable";
+
 /// The problem of a guard that has rolled a change back.
 pub const ROLLED_BACK: &str = "a change to `inbound.mode` or `inbound.ssh` was not confirmed in time and \
     was rolled back: correct it, or run `nodeguard reload --retry`";

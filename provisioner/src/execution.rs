@@ -24,8 +24,8 @@ use crate::model::error::Error;
 use crate::model::plan::{Action, Change, Phase, Plan, Step, names};
 use crate::model::target::Remedy;
 use crate::phases::{
-    addons, etcd, guard, ingress, maintenance, nodes, packages, platform, registry, removal,
-    security_updates, sizes, volumes, wireguard,
+    addons, etcd, guard, ingress, maintenance, nodes, packages, platform, pod_security, registry,
+    removal, security_updates, sizes, volumes, wireguard,
 };
 use crate::planning::survey::enrolment::prepare_pool_host;
 
@@ -228,6 +228,7 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Etcd(change) => etcd::run(site, keys, host, change),
         Action::Manifest(manifest) => addons::run(site, manifest),
         Action::RemoveManifest(manifest) => addons::remove(site, manifest),
+        Action::LabelPrivilegedNamespaces { is_meshed } => pod_security::label(site, *is_meshed),
         Action::Ingress(change) => ingress::run(site, host, change),
         Action::Addon(name, change) => crate::installers::run(site, name, change),
         Action::Node(change) => nodes::run(site, host, change),

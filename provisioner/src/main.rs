@@ -9,6 +9,7 @@ linking::capabilities!(
     Platform,
     VolumeSnapshots,
     VolumeQuota,
+    SafeDefaults,
     EgressProxy,
     Generation,
     Unbind,

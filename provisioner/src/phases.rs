@@ -16,6 +16,7 @@ pub(crate) mod nodes;
 pub(crate) mod packages;
 pub(crate) mod peer_lists;
 pub(crate) mod platform;
+pub(crate) mod pod_security;
 pub(crate) mod record;
 pub(crate) mod registry;
 pub(crate) mod removal;

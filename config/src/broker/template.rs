@@ -24,7 +24,9 @@ const GENERATED: [&str; 9] = [
     "broker_login",
 ];
 /// The fields that a change of plan must not change.
-const SHARED_ONLY: [&str; 5] = ["dns", "routers", "registry", "networks", "runtime"];
+const SHARED_ONLY: [&str; 6] = [
+    "dns", "routers", "brokers", "registry", "networks", "runtime",
+];
 
 /// Parses the settings of one ordered cluster, with placeholders for its name, version and hosts.
 ///

@@ -17,6 +17,7 @@ pub(crate) use self::hosts::ReadHost;
 use self::hosts::refuse_counts;
 use self::networks::{ReadNetworks, refuse_addresses_inside, refuse_too_many_hosts};
 use super::edge::RouterEntry;
+use super::pod_security::{BASELINE, PRIVILEGED, RESTRICTED};
 use super::ssh::SshDefaults;
 use super::{
     Backup, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, ImagePulls, Ingress,
@@ -85,12 +86,18 @@ impl Mapping for ClusterSpec {
         let domains = f.defaulted("domains", "The tenant's own host names for applications. Each is served once a TXT record proves its ownership.", list(placed(host_name())).of_length(0..=MAX_DOMAINS), json!([]));
         let oidc = f.optional("oidc", "Login to the API with OpenID Connect. Requires Kubernetes 1.30 or newer. Default: none.", mapping::<Oidc>());
         let broker_login = f.optional("broker_login", "Login to the API with the tokens of a broker, which sets this field. Requires Kubernetes 1.30 or newer. Default: none.", mapping::<super::BrokerLogin>());
-        let pod_security = f.defaulted("pod_security", "The Pod Security level of namespaces that set none. Requires Kubernetes 1.25 or newer.", choice(&[("privileged", None), ("baseline", Some("baseline")), ("restricted", Some("restricted"))]), json!("privileged"));
+        let pod_security = f.optional("pod_security", "The Pod Security level of namespaces that set none. Any level but `privileged` also gives pods the runtime's seccomp profile, and requires Kubernetes 1.25 or newer. Default: `baseline` from that release on.", choice(&[(PRIVILEGED, PRIVILEGED), (BASELINE, BASELINE), (RESTRICTED, RESTRICTED)]));
         let gateway = f.defaulted("gateway", "What serves the host names that no Ingress has: `true` for the Gateway API with Traefik, which requires Kubernetes 1.31 or newer, or another controller's Service as `NAMESPACE/SERVICE:PORT`.", super::gateway::GatewayKind, json!(false));
         let routers = f.required(
             "routers",
             "The edge routers, at least one. They may reach the API servers and the ingress.",
             list(mapping::<RouterEntry>()).of_length(1..=64),
+        );
+        let brokers = f.defaulted(
+            "brokers",
+            "The addresses of the brokers that manage the cluster, which the platform sets. Without `firewall.ssh_from`, they may use SSH in place of the routers.",
+            list(crate::net::kinds::ip_address()).of_length(0..=64),
+            json!([]),
         );
         let edge = f.defaulted(
             "edge",
@@ -320,8 +327,8 @@ impl Mapping for ClusterSpec {
                 ),
                 (
                     "pod_security",
-                    components.linkerd && pod_security.flatten().is_some(),
-                    "must be `privileged` with Linkerd, whose pods need NET_ADMIN; label single namespaces instead",
+                    components.linkerd && pod_security.flatten() == Some(RESTRICTED),
+                    "cannot be `restricted` with Linkerd, whose pods need NET_ADMIN; label single namespaces instead",
                 ),
             ] {
                 if conflicts {
@@ -350,6 +357,7 @@ impl Mapping for ClusterSpec {
             broker_login: broker_login?,
             pod_security: pod_security?,
             gateway: gateway?,
+            brokers: brokers?,
             router_listeners: routers
                 .iter()
                 .flatten()

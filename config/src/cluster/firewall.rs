@@ -129,10 +129,11 @@ declare_mapping! {
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Firewall {
         /// `enforce` drops unlisted traffic. `audit` only reports it, but still closes the isolated ports and the pod and
-        /// Service networks. Default: the cluster's current mode. A new cluster enforces, and one that was created without
-        /// default deny audits.
+        /// Service networks. Default: `enforce`. A cluster that audits gets it when no host has reported traffic
+        /// for a day.
         pub mode: Option<InboundMode> = optional(InboundMode::kind()),
-        /// Addresses or CIDR ranges that may use SSH, as the hosts see them: operators, brokers and bastions. Default: any.
+        /// Addresses or CIDR ranges that may use SSH, as the hosts see them: operators, brokers and bastions. Default for a
+        /// cluster: its `brokers` or else its routers, and the addresses from which it has been managed. Default for the platform: any.
         pub ssh_from: Option<Vec<IpRange>> = optional(list(ip_range()).of_length(1..=MAX_RANGES)),
         /// Ports and protocols to open on every host, such as NodePorts, hostPorts, exporters and ping.
         // Node guards up to 0.2 take 64, and the registrar's metrics need one.

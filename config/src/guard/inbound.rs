@@ -10,8 +10,9 @@ use super::expose::is_isolated;
 use super::fields::device;
 use super::{DenySources, Expose, GuardConfig, Protocol, Role};
 use crate::error::{InvalidValue, quoted};
-use crate::net::IpRange;
 use crate::net::kinds::{duration, ip_range, port};
+use crate::net::url::check_authority;
+use crate::net::{IpRange, YEAR};
 use crate::ports;
 use crate::reader::kinds::{Boolean, Choice, Text, choice, list, mapping, text};
 use crate::reader::{Fields, Mapping, declare_mapping};
@@ -32,6 +33,8 @@ declare_mapping! {
         pub router_ports: Option<Vec<u16>> = optional(list(port()).of_length(0..=16)) => router_ports?.map(port_numbers),
         /// SSH access.
         pub ssh: SshAccess = defaulted(mapping(), json!({})),
+        /// When SSH opens to every source, so that a node whose operators' hosts are lost can be taken over. Default: never.
+        pub ssh_recovery: Option<SshRecovery> = optional(mapping()),
         /// Other open ports and protocols of this node, including NodePorts and hostPorts.
         pub expose: Vec<Expose> = defaulted(list(mapping()).of_length(0..=128), json!([])),
         /// Sources that may not reach the TCP and UDP ports that `expose` opens to every address. Only on an edge host.
@@ -62,6 +65,20 @@ declare_mapping! {
         pub ports: Vec<u16> = defaulted(list(port()).of_length(1..=16), json!([22])) => port_numbers(ports?),
         /// Allowed source addresses or CIDR ranges.
         pub from: Vec<IpRange> = defaulted(list(ip_range()).of_length(1..=256), json!(["0.0.0.0/0", "::/0"])),
+    }
+}
+
+declare_mapping! {
+    /// The signs that the sources of `ssh.from` are lost. SSH closes again when one of them connects.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct SshRecovery {
+        /// TCP servers, as HOST:PORT. SSH opens when none of them accepts a connection three times in a row.
+        pub probe: Vec<String> = defaulted(
+            list(text("a host and a port", None, |it| check_authority(it).map(|()| it.to_owned()))).of_length(0..=16),
+            json!([])
+        ),
+        /// SSH also opens when no listed source has connected for this long. Default: no limit.
+        pub idle: Option<Duration> = optional(duration().within(Duration::from_secs(1), YEAR)),
     }
 }
 

@@ -16,6 +16,7 @@ use crate::host;
 use crate::ingress_guard;
 use crate::load_balancer;
 use crate::oidc;
+use crate::pod_addresses;
 use crate::storage::controller::{self, ControllerArgs};
 use crate::storage::{jobs, shutdown, stream};
 use crate::tcp_relay::{self, RelayArgs};
@@ -64,6 +65,13 @@ pub enum Command {
         /// Fetch them once, and print the error if that fails
         #[arg(long)]
         check: bool,
+    },
+    /// Run the CNI plugin that binds a pod's addresses to its device
+    #[command(hide = true)]
+    PodAddresses {
+        /// Bind the addresses of the pods that are running instead
+        #[arg(long)]
+        running: bool,
     },
     /// Provide this worker's persistent volumes
     #[command(hide = true)]
@@ -116,6 +124,10 @@ impl Command {
             Self::TcpRelay(args) => ("tcp-relay", with_logging(|| tcp_relay::run(args))),
             Self::OidcRelay { check: true } => ("oidc-relay", oidc::check()),
             Self::OidcRelay { check: false } => ("oidc-relay", with_logging(oidc::run)),
+            Self::PodAddresses { running: true } => {
+                ("pod-addresses", pod_addresses::bind_running())
+            }
+            Self::PodAddresses { running: false } => ("pod-addresses", pod_addresses::run_plugin()),
             Self::Storage { job } => ("storage", jobs::run(job)),
             // The marker follows any output of a login script.
             Self::Pack { arguments } => (

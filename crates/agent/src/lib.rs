@@ -32,6 +32,7 @@ mod balance;
 pub mod egress;
 pub mod ingress_guard;
 pub mod oidc;
+pub mod pod_addresses;
 pub mod storage;
 pub mod tcp_relay;
 mod wireguard;

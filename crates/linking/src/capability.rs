@@ -24,6 +24,9 @@ pub enum Capability {
     VolumeSnapshots,
     /// The storage controller enforces the backup quota, and the agent unmounts volumes at a shutdown.
     VolumeQuota,
+    /// The agent binds each pod's addresses to its device, the node guard has `inbound.ssh_recovery`, and the broker reads a cluster's
+    /// `brokers`. The other defaults of 0.4.0 wait for such a bundle too, so that they reach a cluster in its upgrade.
+    SafeDefaults,
     /// The agent filters an API server's outgoing connections.
     EgressProxy,
     /// The broker has the setting `generation`.
@@ -73,6 +76,7 @@ impl Capability {
             Self::Platform => "platform",
             Self::VolumeSnapshots => "volume-snapshots",
             Self::VolumeQuota => "volume-quota",
+            Self::SafeDefaults => "safe-defaults",
             Self::EgressProxy => "egress-proxy",
             Self::Generation => "generation",
             Self::Unbind => "unbind",

@@ -15,7 +15,7 @@ use crate::policy::inbound::within;
 use crate::ruleset::Family;
 use crate::status::{
     BpfStatus, Confirmation, DaemonStatus, DropStatus, Health, InboundStatus, NftablesStatus,
-    PolicyStatus, ROLLED_BACK, Status,
+    PolicyStatus, RECOVERING, ROLLED_BACK, Status,
 };
 use crate::verdict::{Pass, Reason, Verdict};
 use crate::warnings::{Scene, warnings};
@@ -158,6 +158,14 @@ impl Guard {
         }
         if self.policy.inbound.as_ref().map(Confirmation::of) == Some(Confirmation::RolledBack) {
             problems.push(ROLLED_BACK.to_owned());
+        }
+        if self
+            .policy
+            .inbound
+            .as_ref()
+            .is_some_and(|it| it.is_recovering)
+        {
+            problems.push(RECOVERING.to_owned());
         }
         problems.extend(self.sweep_problem.clone());
         problems.extend(self.page_problem.clone());

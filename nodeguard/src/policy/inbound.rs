@@ -34,6 +34,9 @@ pub struct Inbound {
     pub access: Access,
     /// Set unless `access` is both confirmed and what the files ask for.
     pub trial: Option<Trial>,
+    /// Whether SSH is open to every source for a [recovery](crate::recovery). Only the daemon sets it, and it is not stored.
+    #[serde(skip)]
+    pub is_recovering: bool,
     /// The Service ranges.
     pub services: Vec<IpRange>,
     /// TCP ports that routers may reach.
@@ -98,6 +101,7 @@ impl Inbound {
                 ssh: inbound.ssh,
             },
             trial: None,
+            is_recovering: false,
             services: inbound.services.unwrap_or_default(),
             router_ports: inbound.router_ports.unwrap_or_else(|| routed.collect()),
             expose: inbound.expose.into_iter().chain(metrics).collect(),
@@ -139,7 +143,13 @@ impl Inbound {
     #[must_use]
     pub fn openings(&self) -> Vec<Expose> {
         let ssh = &self.access.ssh;
-        [&[tcp("ssh", &ssh.ports, &ssh.from)], &self.expose[..]].concat()
+        let any = ["0.0.0.0/0", "::/0"].map(|it| IpRange::parse(it).expect("a range"));
+        let from = if self.is_recovering {
+            &any[..]
+        } else {
+            &ssh.from
+        };
+        [&[tcp("ssh", &ssh.ports, from)], &self.expose[..]].concat()
     }
 
     /// The TCP or UDP ports to which the deny list applies: those that are open to every address, except SSH's and the DHCP

@@ -8,6 +8,7 @@ linking::capabilities!(
     Oidc,
     VolumeSnapshots,
     VolumeQuota,
+    SafeDefaults,
     EgressProxy,
     IngressGuard,
     TcpPorts,

@@ -89,6 +89,15 @@ pub(crate) fn values(kinds: &str, path: &[&str]) -> Selection<Summary> {
     Selection::new(kinds, Summary::format(path))
 }
 
+/// The cells of these [columns](List::columns), for each object.
+pub(crate) fn table(kinds: &str, columns: Vec<String>) -> Selection<Vec<String>> {
+    let parse = |text: &str| {
+        let cells = |line: &str| line.split('\t').map(str::to_owned).collect();
+        Some(text.lines().map(cells).collect())
+    };
+    Selection::new(kinds, (columns, parse))
+}
+
 /// The Services that have a ready endpoint, as `NAMESPACE/NAME`.
 pub(crate) fn ready_services() -> Selection<String> {
     Selection::new("endpointslices.discovery.k8s.io", rows::ready_services())

@@ -12,6 +12,7 @@ pub(crate) mod packages;
 mod phase;
 pub(crate) mod placement;
 pub(crate) mod reserved;
+mod ssh_sources;
 mod text;
 pub(crate) mod view;
 mod view_part;

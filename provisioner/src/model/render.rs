@@ -17,7 +17,7 @@ pub(crate) mod ingress_certificate;
 mod ingress_guard;
 mod kube_proxy;
 mod kubeconfig;
-mod kubelet;
+pub(crate) mod kubelet;
 mod load_balancer;
 mod manifest;
 pub(crate) mod masters;
@@ -26,10 +26,12 @@ pub(crate) mod network_policy;
 pub mod nodeguard;
 mod oidc;
 pub mod platform;
-mod pod_security;
+mod pod_addresses;
+pub(crate) mod pod_security;
 pub mod registrar;
 pub mod reserved;
 mod scheduler;
+mod ssh_server;
 mod storage;
 mod unit;
 pub mod volumes;
@@ -53,6 +55,8 @@ use config::net::IpRange;
 use config::plans::Size;
 use config::roles::Role;
 pub use manifest::{MANAGED, Manifest};
+pub(crate) use ssh_server::SSHD_CONFIG;
+pub use ssh_server::SshServer;
 
 use crate::model::stack::{Part, Stack};
 
@@ -74,7 +78,7 @@ pub struct Texts {
 }
 
 /// What a component is rendered from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Context<'a> {
     /// What the cluster should be.
     pub spec: &'a ClusterSpec,
@@ -90,8 +94,8 @@ pub struct Context<'a> {
     pub old_vxlan_port: Option<u16>,
     /// Default deny and WireGuard. `None` if the bundle's binaries have neither.
     pub isolation: Option<Isolation>,
-    /// The ports of the host's SSH server.
-    pub ssh_ports: &'a [u16],
+    /// What is known of the host's SSH server.
+    pub ssh: SshServer<'a>,
     /// The host's upstream name servers.
     pub name_servers: &'a [IpAddr],
     /// What the host is for.
@@ -102,6 +106,8 @@ pub struct Context<'a> {
     pub cgroup_driver: CgroupDriver,
     /// The size whose [reservations](reserved) its kubelet has, if any.
     pub reserved: Option<Size>,
+    /// The SHA-256 of its kubelet's current configuration.
+    pub kubelet_config: Option<&'a str>,
     /// Set if it is an edge host, which has the platform's components in place of a cluster's.
     pub platform: Option<&'a platform::Platform>,
 }
@@ -155,6 +161,7 @@ pub(crate) fn components_named(
         .filter(|part| is_wanted(part.name))
         .map(|part| component(part, context))
         .chain(addon_binaries(context))
+        .chain(ssh_server::component(context))
         .chain(wireguard::component(context))
         .chain(backup::copy_server(context))
         .filter(|component| is_wanted(component.name))
@@ -184,6 +191,7 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "backup" => backup::component(context),
         "masters" => masters::api_servers(context),
         "masters-etcd" => masters::etcd(context),
+        "pod-addresses" => pod_addresses::component(context),
         "flannel" => flannel::component(context),
         "containerd" => containerd::component(context),
         "docker" => docker::component(context),

@@ -54,6 +54,10 @@ pub struct Stack {
     pub supports_volume_snapshots: bool,
     /// Whether the bundle's agent enforces the backup quota on claims, and unmounts volumes at a shutdown.
     pub supports_volume_quota: bool,
+    /// Whether the bundle has [`SafeDefaults`](linking::capability::Capability::SafeDefaults).
+    pub has_safe_defaults: bool,
+    /// Whether the API servers run without a default Pod Security level, and keep their binary.
+    pub keeps_api_servers: bool,
     /// Whether the bundle's agent has the proxy for an API server's outgoing connections.
     pub supports_egress_proxy: bool,
     /// Whether it has the loop that closes Ingresses.
@@ -97,6 +101,8 @@ impl Stack {
             supports_edge_role: true,
             supports_volume_snapshots: true,
             supports_volume_quota: true,
+            has_safe_defaults: true,
+            keeps_api_servers: false,
             supports_egress_proxy: true,
             supports_ingress_guard: true,
             supports_load_balancers: true,
@@ -124,6 +130,7 @@ impl Stack {
             .filter(move |part| part.belongs(spec, self.runtime, role))
             .filter(|part| part.name != "storage" || self.has_storage())
             .filter(|part| part.name != "network-policy" || self.network_policy)
+            .filter(|part| part.name != "pod-addresses" || self.has_safe_defaults)
             .filter(|part| part.name != "egress-proxy" || self.filters_egress(spec))
             .filter(|part| part.name != "ingress-guard" || self.guards_ingresses())
             .filter(|part| {

@@ -103,10 +103,11 @@ pub fn create(
         .as_deref()
         .map_or(Ok(()), check_label)
         .map_err(invalid("namespace"))?;
-    if let Some(reason) = spec.pod_security.and(pod_security::bypass(
+    if let Some(reason) = pod_security::bypass(
+        pod_security::level(spec.pod_security, spec.version),
         access.role.name(),
         access.namespace.as_deref(),
-    )) {
+    ) {
         return Err(Error::Invalid(reason));
     }
     let router_ca =

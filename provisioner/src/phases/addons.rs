@@ -19,7 +19,7 @@ use crate::model::plan::{Action, ClusterPart, Plan, Step, View, names};
 use crate::model::render;
 pub(crate) use crate::model::render::Manifest;
 use crate::model::render::addons::gateway::{ADDON as GATEWAY, needs_definitions};
-use crate::model::render::addons::{admission, metrics_server, network_policies};
+use crate::model::render::addons::{admission, metrics_server, network_policies, pod_security};
 use crate::model::render::ingress::template;
 use crate::model::stack;
 use crate::model::state::addons::NOTE;
@@ -31,7 +31,12 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &
         plan.components(phase, view, seen);
     }
     plan_manifests(phase, view, cluster, plan, |it| {
-        !it.is_ingress() && ![network_policies::MANIFEST, admission::MANIFEST].contains(&it.name)
+        let elsewhere = [
+            network_policies::MANIFEST,
+            admission::MANIFEST,
+            pod_security::POLICY_MANIFEST,
+        ];
+        !it.is_ingress() && !elsewhere.contains(&it.name)
     });
     plan_removals(phase, view, plan);
     volumes::plan_repairs(phase, view, plan);
@@ -137,8 +142,12 @@ pub(crate) fn noted_as(view: &View<'_>, key: &str) -> Option<String> {
 }
 
 /// A manifest's name as a key of the ConfigMap.
+pub(super) fn key_of(name: &str) -> String {
+    name.replace(' ', "-")
+}
+
 fn key(manifest: &Manifest) -> String {
-    manifest.name.replace(' ', "-")
+    key_of(manifest.name)
 }
 
 fn text(manifest: &Manifest) -> String {

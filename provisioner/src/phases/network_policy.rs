@@ -1,6 +1,9 @@
 //! Switches the enforcement of NetworkPolicies on and off.
 
+use std::collections::BTreeMap;
+
 use agent::call::Call;
+use agent::facts::Facts;
 use config::cluster::ClusterSpec;
 
 use super::{Phase, addons};
@@ -12,10 +15,24 @@ use crate::model::render::network_policy::{NAME, UNIT, removal};
 use crate::model::render::{Context, MANAGED, nodeguard};
 use crate::model::stack::Stack;
 use crate::model::state::Masters;
-use crate::model::state::records::Records;
+use crate::model::state::records::{self, Records};
 
 const POLICIES: &str = "network-policies";
 const MAX_NAMED: usize = 100;
+
+/// The file's setting, or else on. A cluster that has NetworkPolicies and does not enforce them stays so, because nobody knows which of
+/// its connections they would cut.
+pub(crate) fn is_wanted(
+    spec: &ClusterSpec,
+    stack: &Stack,
+    facts: &BTreeMap<String, Facts>,
+) -> bool {
+    let recorded: Option<Records> = facts.values().find_map(|it| it.json(records::QUERY));
+    let mut masters = spec.masters.iter().filter_map(|it| facts.get(&it.name));
+    let policies = masters.find_map(|it| tenants_policies().parse(it.answer(POLICIES)?));
+    let catches_up = stack.has_safe_defaults && policies.is_some_and(|it| it.is_empty());
+    is_enabled(spec, stack, recorded.as_ref().filter(|_| !catches_up))
+}
 
 /// The file's setting, or else the cluster's. A new cluster has it on.
 pub(crate) fn is_enabled(spec: &ClusterSpec, stack: &Stack, recorded: Option<&Records>) -> bool {
@@ -34,7 +51,7 @@ pub(crate) fn queries(context: &Context<'_>) -> impl Iterator<Item = (String, Ca
             Call::Command(nodeguard::command(&[NAME, "status"])),
         )
     });
-    let may_switch_on = context.role.is_master() && context.spec.networks.policies == Some(true);
+    let may_switch_on = context.role.is_master() && context.spec.networks.policies != Some(false);
     status
         .into_iter()
         .chain(may_switch_on.then(|| (POLICIES.to_owned(), tenants_policies().call())))

@@ -41,6 +41,9 @@ exit 1"#;
 pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let steps = view.hosts.iter().filter_map(|seen| step(phase, view, seen));
     plan.steps.extend(steps);
+    for seen in &view.hosts {
+        plan.components(phase, view, seen);
+    }
 }
 
 fn step(phase: Phase, view: &View<'_>, seen: &Seen<'_>) -> Option<Step> {

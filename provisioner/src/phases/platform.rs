@@ -377,7 +377,9 @@ impl Planner<'_> {
         let platform = self.platform();
         let rotation = &platform.record.rotation;
         let has_new_routers = platform.record.routers != platform.router_addresses();
-        if has_new_routers || rotation.ca_serial != rotation.clusters_ca_serial {
+        let has_new_brokers = !platform.record.brokers.is_empty()
+            && platform.record.brokers != platform.broker_addresses();
+        if has_new_routers || has_new_brokers || rotation.ca_serial != rotation.clusters_ca_serial {
             let change = Change::RollOut {
                 skip: self.part.run.skip.clone(),
                 is_restored: platform.record.is_restoring || rotation.is_part_of_restore,
@@ -386,6 +388,10 @@ impl Planner<'_> {
                 true => (
                     "update the routers of all clusters",
                     "their node guards admit only the routers that they know",
+                ),
+                false if has_new_brokers => (
+                    "update the brokers of all clusters",
+                    "their node guards admit SSH only from the brokers that they know",
                 ),
                 false => (
                     "update the CAs that all clusters trust",
@@ -396,8 +402,12 @@ impl Planner<'_> {
         }
         self.record(Phase::Clusters, |it| {
             (it.routers, it.is_restoring) = (platform.router_addresses(), false);
+            it.brokers = platform.broker_addresses();
             it.rotation.clusters_ca_serial = it.rotation.ca_serial;
         });
+        if has_new_brokers {
+            self.update_brokers();
+        }
         if self.platform().record != platform.record {
             self.guards();
         }

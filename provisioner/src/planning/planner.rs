@@ -12,7 +12,7 @@ use crate::model::render::{self, Context, backup, nodeguard, registrar};
 use crate::model::state;
 use crate::phases::{
     addons, authorities, bundle, control_plane, etcd, guard, network, network_policy, nodes,
-    packages, record, registry, sizes, wireguard, workers,
+    packages, pod_security, record, registry, sizes, wireguard, workers,
 };
 use crate::planning::preflight;
 
@@ -60,6 +60,7 @@ fn plan_cluster(view: &View<'_>, cluster: &ClusterPart) -> Plan {
 
 /// Adds the steps of one phase of a cluster.
 fn plan_phase(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut Plan) {
+    pod_security::plan(phase, view, cluster, plan);
     match phase {
         Phase::Inventory => record::plan_arrivals(phase, view, plan),
         Phase::Packages => packages::plan(phase, view, plan),

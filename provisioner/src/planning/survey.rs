@@ -21,6 +21,7 @@ use anyhow::{Context as _, Result, bail};
 use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
 use linking::capability::Capability;
+use serde_json::Value;
 pub(crate) use sick_workers::Assessment;
 
 use self::default_backup::GeneratedKey;
@@ -45,7 +46,7 @@ use crate::model::state::domains::Domain;
 use crate::model::state::mutual_tls::{Decision, Routers};
 use crate::model::state::registry::Held;
 use crate::model::target::Target;
-use crate::phases::{addons, guard, ingress, network_policy, volumes};
+use crate::phases::{addons, guard, ingress, network_policy, pod_security, volumes};
 use crate::planning::planner;
 use crate::planning::preflight;
 
@@ -156,6 +157,13 @@ impl Wanted {
             && !lacks_copies("provisioner")
             && !lacks_copies(wanted.stack.agent());
         wanted.generated_key = generated_key;
+        if !wanted.stack.has_safe_defaults
+            && let Ok(Value::Object(mut fields)) = serde_json::from_str(&wanted.texts.cluster)
+            && fields.remove("brokers").is_some()
+        {
+            // The masters' provisioner reads the file that a broker has written, and would reject the field.
+            wanted.texts.cluster = format!("{:#}\n", Value::Object(fields));
+        }
         Ok(wanted)
     }
 
@@ -201,6 +209,9 @@ impl Wanted {
         stack.supports_volume_snapshots =
             !bundle.binary_lacks(stack.agent(), Capability::VolumeSnapshots);
         stack.supports_volume_quota = !bundle.binary_lacks(stack.agent(), Capability::VolumeQuota);
+        stack.has_safe_defaults = [stack.agent(), "nodeguard"]
+            .iter()
+            .all(|it| !bundle.binary_lacks(it, Capability::SafeDefaults));
         stack.supports_egress_proxy = !bundle.binary_lacks(stack.agent(), Capability::EgressProxy);
         stack.supports_ingress_guard =
             !bundle.binary_lacks(stack.agent(), Capability::IngressGuard);
@@ -302,8 +313,9 @@ impl Wanted {
                 InboundMode::Enforce,
                 !self.spec.workers.is_empty(),
             )),
-            ssh_ports: &[],
+            ssh: render::SshServer::default(),
             name_servers: &[],
+            kubelet_config: None,
             role,
             host,
             // The host is yet to be asked, and neither items nor questions depend on it.
@@ -379,8 +391,13 @@ impl Wanted {
         stack.load_balancers = stack.supports_load_balancers
             && !stack.mutual_tls.router_ca.is_empty()
             && registry.as_ref().is_some_and(|it| it.offers_ports);
-        let records = facts.values().find_map(|it| it.json(state::records::QUERY));
-        stack.network_policy = network_policy::is_enabled(&self.spec, &stack, records.as_ref());
+        stack.network_policy = network_policy::is_wanted(&self.spec, &stack, facts);
+        let masters = self
+            .spec
+            .masters
+            .iter()
+            .filter_map(|it| facts.get(&it.name));
+        stack.keeps_api_servers = pod_security::keeps_api_servers(masters, &self.items);
         let domains = domains::check(site, registry.as_ref(), facts)?;
         stack.domains.extend(
             domains

@@ -93,8 +93,7 @@ fn gateway_definition() -> Value {
 }
 
 fn namespace() -> Value {
-    let labels =
-        json!({"linkerd.io/is-control-plane": "true", "linkerd.io/control-plane-ns": "linkerd"});
+    let labels = json!({"pod-security.kubernetes.io/enforce": "privileged", "linkerd.io/is-control-plane": "true", "linkerd.io/control-plane-ns": "linkerd"});
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "linkerd", "labels": labels}})
 }
 
@@ -249,7 +248,17 @@ fn inject() -> Result<()> {
         let proxy = json!({"name": "linkerd-proxy", "image": image, "imagePullPolicy": "IfNotPresent", "env": environment});
         let mut labels = request["object"]["metadata"]["labels"].clone();
         labels["linkerd.io/control-plane-ns"] = "linkerd".into();
+        // The real one redirects the pod's traffic with these capabilities.
+        let mut init = request["object"]["spec"]["initContainers"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        init.push(json!({
+            "name": "linkerd-init", "image": image, "imagePullPolicy": "IfNotPresent", "command": ["true"],
+            "securityContext": {"capabilities": {"add": ["NET_ADMIN", "NET_RAW"]}},
+        }));
         let patch = json!([
+            {"op": "add", "path": "/spec/initContainers", "value": init},
             {"op": "add", "path": "/spec/containers/-", "value": proxy},
             {"op": "add", "path": "/metadata/labels", "value": labels},
         ]);

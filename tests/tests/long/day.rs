@@ -8,6 +8,7 @@ mod full;
 mod isolation;
 mod losses;
 mod owners;
+pub(crate) mod pods;
 mod release;
 mod score;
 mod sessions;
@@ -31,6 +32,8 @@ use harness::hosts::line::{Line, Shape};
 use harness::hosts::namespace::Host;
 use serde_json::{Value, json};
 
+pub(crate) use self::isolation::{no_host_accepts_a_password, offers_passwords};
+pub(crate) use self::release::released_binaries;
 use self::shop::Shop;
 use self::visitor::{Client, Dns, Visitors};
 

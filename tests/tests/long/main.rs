@@ -18,6 +18,7 @@ mod cluster;
 mod console;
 mod database;
 mod day;
+mod defaults;
 mod demo;
 mod dns_hook;
 mod docker;

@@ -65,11 +65,10 @@ impl Mapping for ReadNetworks {
         }
         let wireguard = f.optional(
             "wireguard",
-            "Encrypt all traffic between the nodes with WireGuard, on UDP 51872. Default: the cluster's current setting. It is \
-             on for a new cluster whose hosts support it.",
+            "Encrypt all traffic between the nodes with WireGuard, on UDP 51872. Default: on, from when all hosts support it.",
             Boolean,
         );
-        let policies = f.optional("policies", "Enforce NetworkPolicies. Default: the cluster's current setting. It is on for a new cluster with a node guard.", Boolean);
+        let policies = f.optional("policies", "Enforce NetworkPolicies. Default: on with a node guard, except in a cluster that already has NetworkPolicies and does not enforce them.", Boolean);
         let proxy = f.defaulted(
             "proxy",
             "The kube-proxy mode for Services and NodePorts. `nftables` requires Kubernetes 1.31 \

@@ -42,6 +42,10 @@ pub struct Setup {
     pub ssh_ports: Vec<u16>,
     /// The address that this SSH connection comes from, if it is known.
     pub ssh_client: Option<IpAddr>,
+    /// Whether its SSH server has its own `AuthenticationMethods`.
+    pub has_own_ssh_methods: bool,
+    /// Whether a password is enough for its SSH server.
+    pub accepts_ssh_passwords: bool,
     /// Whether it has WireGuard in the kernel, or wireguard-go.
     pub has_wireguard: bool,
     /// The proxy that systemd gives to every unit.

@@ -59,7 +59,7 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile, features: ReleaseFeatu
             "type": ["boolean", "string"],
         },
         "pod_security": {
-            "description": "Pod Security level of namespaces that set none",
+            "description": "Pod Security level of namespaces that set none; baseline by default",
             "type": "string",
             "enum": ["privileged", "baseline", "restricted"],
         },

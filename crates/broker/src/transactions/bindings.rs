@@ -91,10 +91,11 @@ pub(crate) async fn bind(
         if cluster.phase != Phase::Running || cluster.operation.is_doing(OperationKind::Delete) {
             return Err(Rejection::Busy);
         }
-        if cluster.has_pod_security()
-            && let Some(reason) =
-                config::cluster::pod_security::bypass(&access.role, access.namespace.as_deref())
-        {
+        if let Some(reason) = config::cluster::pod_security::bypass(
+            cluster.pod_security(),
+            &access.role,
+            access.namespace.as_deref(),
+        ) {
             return Err(Rejection::Invalid(reason));
         }
         let mut kept = all

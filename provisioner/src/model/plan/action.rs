@@ -41,6 +41,11 @@ pub(crate) enum Action {
     Manifest(Manifest),
     /// They are deleted.
     RemoveManifest(Manifest),
+    /// The namespaces whose workloads violate the Pod Security level `baseline` are exempted from it.
+    LabelPrivilegedNamespaces {
+        /// Whether the level allows Linkerd's init container.
+        is_meshed: bool,
+    },
     /// Another ingress controller takes over.
     Ingress(IngressChange),
     /// The add-on of this name is installed or removed by its own installer.

@@ -19,15 +19,30 @@ use crate::model::state::isolation::{guard, peers, tunnel};
 pub(crate) const OLD_BINARIES: &str = "its Gatehouse binaries are too old for default deny, WireGuard and `monitoring`: \
     create it again with this release's `provisioner bundle create`";
 
+/// How long the guards of a cluster that audits must have found nothing before they enforce.
+const AUDIT_SECONDS: i64 = 24 * 60 * 60;
+
 /// `None` if the bundle's binaries are too old for any.
 pub(super) fn decide(view: &View<'_>) -> Option<Isolation> {
     if view.stack.has_old_binaries {
         return None;
     }
     let (spec, current) = (view.spec, current(view));
-    let firewall = spec.firewall.mode.or(current.map(|it| it.firewall));
+    // What a cluster lacks is switched on only when every host has reported.
+    let catches_up = view.stack.has_safe_defaults && view.hosts.len() == spec.hosts().count();
+    let is_quiet = |seen: &Seen<'_>| {
+        guard(seen.facts).is_some_and(|it| it.is_quiet_since(view.known.now - AUDIT_SECONDS))
+    };
+    let passes_audit = catches_up && view.hosts.iter().all(is_quiet);
+    let firewall = spec
+        .firewall
+        .mode
+        .or(current.map(|it| it.firewall).filter(|_| !passes_audit));
     let firewall = firewall.unwrap_or(InboundMode::Enforce);
-    let wireguard = spec.networks.wireguard.or(current.map(|it| it.wireguard));
+    let kept = current
+        .map(|it| it.wireguard)
+        .filter(|it| *it || !catches_up);
+    let wireguard = spec.networks.wireguard.or(kept);
     let wireguard =
         !spec.workers.is_empty() && wireguard.unwrap_or_else(|| obstacles(view).is_empty());
     // Before there is a pod network, no traffic can be lost.

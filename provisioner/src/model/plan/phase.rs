@@ -117,7 +117,9 @@ impl Phase {
             Self::Inventory => {
                 "record the cluster's identity on each host, and the host list on the masters"
             }
-            Self::Packages => "install the distribution's packages that the hosts lack",
+            Self::Packages => {
+                "install the packages that the hosts lack, and switch off SSH passwords"
+            }
             Self::Bundle => "upload binaries and images to the hosts",
             Self::NodeGuard => "allow new hosts in the existing node guards, then install theirs",
             Self::WireGuard => "encrypt the traffic between the hosts",
@@ -152,9 +154,10 @@ impl Phase {
     /// The names of the components that the phase installs, in their order.
     pub(crate) fn parts(self) -> &'static [&'static str] {
         match self {
+            Self::Packages => &["ssh-server"],
             Self::NodeGuard => &["nodeguard"],
             Self::Etcd => &["etcd"],
-            Self::Network => &["masters-etcd", "flannel"],
+            Self::Network => &["masters-etcd", "pod-addresses", "flannel"],
             Self::ControlPlane => &[
                 "egress-proxy",
                 "oidc-relay",
@@ -188,7 +191,6 @@ impl Phase {
             Self::Broker => &["broker"],
             Self::Backups => &["off-site backups", "security updates"],
             Self::Inventory
-            | Self::Packages
             | Self::Bundle
             | Self::WireGuard
             | Self::Pki

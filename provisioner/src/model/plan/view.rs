@@ -12,9 +12,9 @@ use config::roles::Role;
 use serde_json::Value;
 
 use super::difference::Known;
-use super::{ClusterPart, ViewPart, isolation, reserved};
+use super::{ClusterPart, ViewPart, isolation, reserved, ssh_sources};
 use crate::model::pki;
-use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
+use crate::model::render::{self, CgroupDriver, Context, Peer, SshServer, Texts};
 use crate::model::stack::Stack;
 use crate::model::state::etcd::LocalMember;
 use crate::model::state::{ClusterState, Record, Seen, records};
@@ -273,12 +273,20 @@ impl<'a> View<'a> {
             old_vxlan_port: old_vxlan_port(self),
             platform: self.part.platform(),
             isolation: self.isolation,
-            ssh_ports: &seen.facts.setup.ssh_ports,
+            ssh: SshServer {
+                ports: &seen.facts.setup.ssh_ports,
+                clients: ssh_sources::clients(self, seen),
+                has_own_methods: seen.facts.setup.has_own_ssh_methods,
+            },
             name_servers: &seen.facts.setup.name_servers,
             role: seen.role,
             host: seen.host,
             cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),
             reserved: reserved::size(self, seen),
+            kubelet_config: match seen.facts.files.get(render::kubelet::CONFIG) {
+                Some(FileFact::File { sha256, .. }) => Some(sha256),
+                _ => None,
+            },
         }
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod linkerd;
 mod load_balancer;
 pub(crate) mod metrics_server;
 pub(crate) mod network_policies;
+pub(crate) mod pod_security;
 pub(crate) mod storage;
 mod volumes;
 
@@ -35,6 +36,8 @@ const ALL: &[Addon] = &[
     broker_users::ADDON,
     network_policies::ADDON,
     admission::ADDON,
+    pod_security::LEVEL,
+    pod_security::POLICY,
     control_plane::ADDON,
     dns::ADDON,
     ingress::INGRESS_NGINX,
@@ -67,7 +70,7 @@ enum Enabled {
     /// Other settings decide, and their phase removes it.
     When(fn(&ClusterSpec, &Stack) -> bool),
     /// A field of its own decides, and switching it off removes it.
-    Field(fn(&ClusterSpec) -> bool),
+    Field(fn(&ClusterSpec, &Stack) -> bool),
     /// `addons.NAME` decides, and switching it off removes it. One that is on by default is off with a bundle that lacks it.
     Switch {
         default: bool,
@@ -92,8 +95,7 @@ impl Addon {
     pub(crate) fn is_enabled(&self, spec: &ClusterSpec, stack: &Stack) -> bool {
         match self.enabled {
             Enabled::Always => true,
-            Enabled::When(condition) => condition(spec, stack),
-            Enabled::Field(is_set) => is_set(spec),
+            Enabled::When(condition) | Enabled::Field(condition) => condition(spec, stack),
             Enabled::Switch { default } => spec.addon(self.name).unwrap_or_else(|| {
                 default && self.items().all(|it| stack.versions.contains_key(it))
             }),

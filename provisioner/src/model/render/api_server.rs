@@ -123,8 +123,8 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         ),
         (
             "admission-control-config-file",
-            "/etc/kubernetes/admission.json",
-            spec.pod_security.map(pod_security::admission),
+            pod_security::ADMISSION,
+            pod_security::admission(spec, context.stack),
         ),
     ];
     let mut settings = Vec::new();

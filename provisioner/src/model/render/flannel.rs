@@ -11,7 +11,8 @@ use serde_json::json;
 
 use super::unit::{self, CommandLine};
 use super::{
-    Context, authority, client, empty, etcd_endpoint, item, nth, shared, text, unit_file, wireguard,
+    Context, authority, client, empty, etcd_endpoint, item, nth, pod_addresses, shared, text,
+    unit_file, wireguard,
 };
 
 /// Its unit.
@@ -118,15 +119,21 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         // No pod's packet leaves unencrypted after a boot.
         after = format!("{after} {}", wireguard::UNIT);
     }
+    let binds_addresses = context.role.is_worker() && context.stack.has_safe_defaults;
+    let mut script = script(is_encrypted, context.role.is_worker());
+    if binds_addresses {
+        // For pods that started before the configuration had the plugin.
+        script += &format!("{} --running\n", pod_addresses::command(context));
+    }
     let mut component = Component {
         files: vec![
             item("flanneld"),
             shared(Shared::AuthorityCertificate(Authority::Etcd)),
             text(SYSCTL, sysctls()),
-            text(TEMPLATE, template()),
+            text(TEMPLATE, template(binds_addresses)),
             File {
                 mode: 0o755,
-                ..text(SCRIPT, script(is_encrypted, context.role.is_worker()))
+                ..text(SCRIPT, script)
             },
             File {
                 mode: 0o755,
@@ -217,8 +224,8 @@ fn sysctls() -> String {
 }
 
 /// CNI's configuration but for the subnet and what a packet may hold.
-fn template() -> String {
-    let network = json!({
+fn template(binds_addresses: bool) -> String {
+    let mut network = json!({
         "cniVersion": "0.3.1",
         "name": "gatehouse",
         "plugins": [
@@ -233,6 +240,12 @@ fn template() -> String {
             {"type": "portmap", "capabilities": {"portMappings": true}},
         ],
     });
+    if let Some(plugins) = network["plugins"]
+        .as_array_mut()
+        .filter(|_| binds_addresses)
+    {
+        plugins.push(json!({"type": pod_addresses::PLUGIN}));
+    }
     format!("{network:#}\n")
 }
 

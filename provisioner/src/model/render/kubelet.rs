@@ -1,6 +1,7 @@
 //! kubelet.
 
-use agent::component::{Authority, Certificate, Component, Probe, Shared, Trace};
+use agent::component::{Authority, Certificate, Component, File, Probe, Shared, Trace};
+use agent::sha256;
 use config::cluster::Runtime;
 use config::ports::KUBELET;
 use serde_json::json;
@@ -8,7 +9,7 @@ use serde_json::json;
 use super::unit::{self, CommandLine};
 use super::{
     Context, authority, client, containerd, empty, flannel, images, item, kubeconfig, name_servers,
-    nth, reserved, shared, text, unit_file, yaml,
+    nth, pod_security, reserved, shared, text, unit_file, yaml,
 };
 
 /// The first minor release whose configuration has `failCgroupV1`.
@@ -29,7 +30,7 @@ fs.inotify.max_user_watches = 524288
 vm.max_map_count = 524288
 ";
 
-const CONFIG: &str = "/etc/kubernetes/kubelet.yaml";
+pub(crate) const CONFIG: &str = "/etc/kubernetes/kubelet.yaml";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
     const STEM: &str = "/etc/kubernetes/pki/kubelet";
@@ -81,7 +82,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             item("cni/portmap"),
             shared(Shared::AuthorityCertificate(Authority::Cluster)),
             kubeconfig::file(KUBECONFIG, &user, STEM),
-            text(CONFIG, config(context, STEM)),
+            config_file(context, STEM),
             text(LIMITS_FILE, LIMITS),
             name_servers::script(context),
             unit_file(
@@ -123,7 +124,18 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     component
 }
 
-fn config(context: &Context<'_>, stem: &str) -> String {
+/// A running kubelet does not restart for the seccomp default alone, because that ends every `kubectl exec` and `logs`.
+fn config_file(context: &Context<'_>, stem: &str) -> File {
+    let has_seccomp = context.stack.has_safe_defaults
+        && pod_security::level(context.spec, context.stack).is_some();
+    let without = sha256::of(config(context, stem, false));
+    File {
+        live: has_seccomp && context.kubelet_config == Some(&without),
+        ..text(CONFIG, config(context, stem, has_seccomp))
+    }
+}
+
+fn config(context: &Context<'_>, stem: &str, has_seccomp: bool) -> String {
     let spec = context.spec;
     let mut config = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -158,6 +170,9 @@ fn config(context: &Context<'_>, stem: &str) -> String {
     });
     if let Some(size) = context.reserved {
         reserved::configure(&mut config, context.role, size);
+    }
+    if has_seccomp {
+        config["seccompDefault"] = true.into();
     }
     if context.stack.kubernetes.minor >= FAIL_CGROUP_V1 {
         // As with swap, preflight is who refuses such a host.

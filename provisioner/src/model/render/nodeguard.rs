@@ -6,8 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use agent::component::{Component, Probe, Trace};
 use agent::isolation::Stage;
 use agent::layout;
-use config::cluster::Monitoring;
+use config::cluster::{ClusterSpec, Monitoring};
 use config::guard::{DenyList, Expose, INTERNAL_DEVICES, InboundMode, Role};
+use config::net::IpRange;
 use config::ports::{API_SERVER, CONTROLLERS, ETCD_CLIENT, FLANNEL_VXLAN, KUBELET, SCHEDULER};
 use serde_json::{Value, json};
 
@@ -20,8 +21,13 @@ pub(crate) const CONFIG: &str = "/etc/nodeguard/nodeguard.yaml";
 pub(crate) const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
 const DENY_DIRECTORY: &str = "/etc/nodeguard/deny.d";
 const DENY_LIST: &str = "/etc/nodeguard/deny.d/platform.txt";
+/// The [clients](super::SshServer::clients) of the host's SSH server, one in each line.
+pub(crate) const SSH_CLIENTS: &str = "/etc/nodeguard/ssh-clients";
+pub(crate) const MAX_SSH_CLIENTS: usize = 64;
 /// How long a guard waits for a new SSH connection before it rolls a change back.
 pub(crate) const CONFIRM_SECONDS: u64 = 60;
+/// The node guard's limit.
+const MAX_SSH_SOURCES: usize = 256;
 /// The isolated ports that pods may reach. These servers authenticate their clients.
 pub(crate) const POD_PORTS: [u16; 4] = [API_SERVER, KUBELET, CONTROLLERS, SCHEDULER];
 
@@ -75,6 +81,18 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     let mut files = vec![item("nodeguard")];
     // The list is written before the configuration that names it.
     files.extend(deny_list(context).map(|list| live(DENY_LIST, list.to_string())));
+    if context.platform.is_none() && context.stack.has_safe_defaults {
+        // A list in the cluster file replaces them, and so is the way to forget one.
+        let clients = context
+            .ssh
+            .clients
+            .iter()
+            .filter(|_| spec.firewall.ssh_from.is_none());
+        files.push(live(
+            SSH_CLIENTS,
+            String::from_iter(clients.map(|it| format!("{it}\n"))),
+        ));
+    }
     files.extend([
         live(CONFIG, yaml::document(&config)),
         live(PEERS, peers(context)),
@@ -145,13 +163,14 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
                 .then_some(config::ports::TCP_RELAY),
         );
     }
-    let ssh_ports = if context.ssh_ports.is_empty() {
+    let ssh_ports = if context.ssh.ports.is_empty() {
         &[config::ports::SSH]
     } else {
-        context.ssh_ports
+        context.ssh.ports
     };
     let mut ssh = json!({"ports": ssh_ports});
-    if let Some(from) = &spec.firewall.ssh_from {
+    let default_sources = default_ssh_sources(context);
+    if let Some(from) = spec.firewall.ssh_from.as_ref().or(default_sources.as_ref()) {
         ssh["from"] = json!(from);
     }
     let scrapers = spec
@@ -186,6 +205,9 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
         inbound["router_ports"] = json!([ETCD_CLIENT, BROKER_PORT]);
     }
     inbound["ssh"] = ssh;
+    if default_sources.is_some() {
+        inbound["ssh_recovery"] = ssh_recovery(spec);
+    }
     inbound["expose"] = own.chain(scrapers).chain(public).chain(broker).collect();
     if deny_list(context).is_some() {
         inbound["deny"] = json!({"files": [DENY_LIST]});
@@ -199,6 +221,45 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
             .collect();
     }
     inbound
+}
+
+/// Who may use SSH on a cluster's host without `firewall.ssh_from`. An operator whose address has changed gets in through a router.
+fn default_ssh_sources(context: &Context<'_>) -> Option<Vec<IpRange>> {
+    let spec = context.spec;
+    if context.platform.is_some()
+        || !context.stack.has_safe_defaults
+        || spec.firewall.ssh_from.is_some()
+    {
+        return None;
+    }
+    let routers = spec.routers.iter().filter(|_| spec.brokers.is_empty());
+    let addresses = spec.brokers.iter().chain(&context.ssh.clients);
+    let mut sources = Vec::from_iter(addresses.copied().map(IpRange::single));
+    for range in routers.flat_map(|it| &it.addresses) {
+        if !sources.contains(range) && sources.len() < MAX_SSH_SOURCES {
+            sources.push(*range);
+        }
+    }
+    Some(sources)
+}
+
+/// Those sources may all be lost with the platform, whose restore must reach the hosts from new addresses.
+fn ssh_recovery(spec: &ClusterSpec) -> Value {
+    let urls = spec
+        .registry
+        .iter()
+        .filter(|_| spec.components.registrar)
+        .flat_map(|it| &it.addresses);
+    let servers = urls.filter_map(|url| {
+        let url: http::Uri = url.parse().ok()?;
+        Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)))
+    });
+    let mut recovery = json!({"probe": Vec::from_iter(servers)});
+    if !spec.brokers.is_empty() {
+        // A broker checks each cluster far more often, so this host has missed a change of the brokers.
+        recovery["idle"] = "1h".into();
+    }
+    recovery
 }
 
 /// Cluster DNS runs in pods, and must reach its upstream servers even where those are link-local, as on several clouds.
@@ -223,7 +284,7 @@ fn pods(context: &Context<'_>) -> Value {
     {
         match server.port() {
             53 => drop(name_servers.insert(server.ip())),
-            _ => allow.push(config::net::IpRange::single(server.ip())),
+            _ => allow.push(IpRange::single(server.ip())),
         }
     }
     json!({

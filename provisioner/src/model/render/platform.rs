@@ -82,6 +82,8 @@ pub struct Platform {
     pub(crate) broker: Host,
     /// The routers that the clusters should admit, by name.
     pub(crate) routers: BTreeMap<String, IpAddr>,
+    /// The brokers that leave, and may lead until then.
+    pub(crate) leaving_brokers: BTreeSet<IpAddr>,
 }
 
 /// `platform.yaml`, and the files that it names.
@@ -110,6 +112,8 @@ pub(crate) struct Source {
     pub(crate) has_provider_adoption: bool,
     /// Whether it has [`Capability::Patches`](linking::capability::Capability::Patches).
     pub(crate) has_patches: bool,
+    /// Whether it reads the field `brokers` of the clusters' settings.
+    pub(crate) has_broker_addresses: bool,
 }
 
 /// Never its secrets.
@@ -143,6 +147,10 @@ impl Platform {
         };
         add("platform record", is_master, &|| self.record.component());
         add("nodeguard", true, &|| nodeguard::component(context));
+        let ssh_server = super::ssh_server::component(context);
+        add("ssh-server", ssh_server.is_some(), &|| {
+            ssh_server.clone().expect("it is on the host")
+        });
         add("etcd", is_master && self.has_etcd, &|| {
             etcd::component(context)
         });
@@ -176,6 +184,13 @@ impl Platform {
     pub(crate) fn brokers(&self) -> impl Iterator<Item = &Host> {
         let masters = self.source.spec.edge.masters.iter();
         masters.filter(|it| self.has_shared_broker() || it.name == self.broker.name)
+    }
+
+    /// The addresses from which the clusters should admit SSH. It is empty if the brokers would reject the list.
+    pub(crate) fn broker_addresses(&self) -> BTreeSet<IpAddr> {
+        let staying = self.source.spec.edge.masters.iter().map(|it| it.address);
+        let all = staying.chain(self.leaving_brokers.iter().copied());
+        all.filter(|_| self.source.has_broker_addresses).collect()
     }
 
     pub(crate) fn has_router(&self, host: &Host) -> bool {

@@ -97,8 +97,12 @@ impl Cluster {
                         config::guard::InboundMode::Enforce,
                         false,
                     )),
-                    ssh_ports: &[22, 2222],
+                    ssh: super::SshServer {
+                        ports: &[22, 2222],
+                        ..Default::default()
+                    },
                     name_servers: &[],
+                    kubelet_config: None,
                     role,
                     host,
                     cgroup_driver: CgroupDriver::of(self.spec.version, &[]),
@@ -155,24 +159,35 @@ fn each_role_has_its_parts() {
         "kube-controller-manager",
         "kube-scheduler",
     ];
-    let work = ["flannel", "docker", "images", "kubelet", "kube-proxy"];
+    let work = [
+        "pod-addresses",
+        "flannel",
+        "docker",
+        "images",
+        "kubelet",
+        "kube-proxy",
+    ];
     // A master that is also a worker needs no egress proxy.
     assert_eq!(
         names(SINGLE, Role::Single),
-        [&control[..2], &control[3..], &work].concat()
+        [&control[..2], &control[3..], &work, &["ssh-server"]].concat()
     );
     assert_eq!(
         names(CLUSTERED, Role::Master),
-        [&control[..], &["backup", "flannel", "registrar"]].concat()
+        [
+            &control[..],
+            &["backup", "flannel", "registrar", "ssh-server"]
+        ]
+        .concat()
     );
     assert_eq!(
         names(CLUSTERED, Role::Worker),
         [
             &["nodeguard", "masters", "masters-etcd"][..],
-            &work[..3],
+            &work[..4],
             &["volumes"],
-            &work[3..],
-            &["ingress-certificate", "registrar"]
+            &work[4..],
+            &["ingress-certificate", "registrar", "ssh-server"]
         ]
         .concat()
     );

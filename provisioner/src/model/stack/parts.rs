@@ -73,7 +73,7 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 25] = [
+pub const TABLE: [Part; 26] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
@@ -102,6 +102,7 @@ pub const TABLE: [Part; 25] = [
     part("backup", Hosts::Masters, &["provisioner"]),
     part("masters", Hosts::WorkersAlone, &[agent::binary::NAME]),
     part("masters-etcd", Hosts::WorkersAlone, &[agent::binary::NAME]),
+    part("pod-addresses", Hosts::Workers, &[agent::binary::NAME]),
     part("flannel", Hosts::All, &["flanneld"]),
     Part {
         runtime: Some(Runtime::Containerd),

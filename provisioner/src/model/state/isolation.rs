@@ -16,7 +16,7 @@ pub(crate) const TUNNEL: &str = "wireguard";
 pub(crate) const KEYS: &str = "wireguard-keys";
 
 /// The commands that every host runs, by name.
-pub(crate) fn queries() -> [(String, Call); 4] {
+pub(crate) fn queries() -> [(String, Call); 5] {
     let file = |path: &str| Call::File(path.to_owned());
     [
         (
@@ -24,6 +24,7 @@ pub(crate) fn queries() -> [(String, Call); 4] {
             Call::Command(nodeguard::command(&["status", "--json"])),
         ),
         (PEERS, file(nodeguard::PEERS)),
+        (nodeguard::SSH_CLIENTS, file(nodeguard::SSH_CLIENTS)),
         (TUNNEL, file(wireguard::REPORT)),
         (KEYS, file(wireguard::KEYS)),
     ]
@@ -66,6 +67,8 @@ struct Conntrack {
 #[derive(Debug, Deserialize)]
 struct Daemon {
     refused: Vec<String>,
+    /// Seconds since 1970.
+    started: Option<i64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -86,6 +89,16 @@ pub(crate) struct Audited {
 }
 
 impl Guard {
+    /// Whether it has audited since this time or longer, and has found nothing that `enforce` would drop.
+    pub(crate) fn is_quiet_since(&self, time: i64) -> bool {
+        let started = self.daemon.as_ref().and_then(|it| it.started);
+        started.is_some_and(|it| it <= time)
+            && self
+                .inbound
+                .as_ref()
+                .is_some_and(|it| it.audited.is_empty())
+    }
+
     /// A warning if the connection tracking table is filling up.
     pub(crate) fn conntrack_warning(&self) -> Option<String> {
         let table = self.conntrack.as_ref()?;

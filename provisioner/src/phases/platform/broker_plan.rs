@@ -59,6 +59,15 @@ impl<'a> Planner<'a> {
         let first = self.platform().broker.name;
         let leader = self.part.run.leader.clone();
         let mut hosts = self.broker_hosts();
+        // A new broker could become the leader, and must wait until an old one has made the clusters admit it.
+        let record = self.platform().record;
+        let is_admitted = |seen: &Seen<'_>| record.brokers.contains(&seen.host.address);
+        if hosts
+            .iter()
+            .any(|it| it.host.name == first && is_admitted(it))
+        {
+            hosts.retain(|it| is_admitted(it) || it.facts.has_own(BROKER_UNIT));
+        }
         hosts.sort_by_key(|seen| {
             (
                 Some(&seen.host.name) == leader.as_ref(),

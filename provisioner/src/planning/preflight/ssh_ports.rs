@@ -1,4 +1,4 @@
-//! Finds the settings that would open a host's SSH ports to more sources than `firewall.ssh_from`.
+//! Finds the settings that would open a host's SSH ports to more sources than `firewall.ssh_from`, or to passwords.
 //!
 //! The parsers make the same checks with `ssh.port`. Only the host knows all of its SSH ports, because its server may have
 //! several, and the operator's SSH configuration or NAT may lead to another one than the file names.
@@ -8,10 +8,12 @@ use config::platform::PlatformSpec;
 
 use crate::model::plan::{Seen, View};
 use crate::model::problem::{Code, Problem};
+use crate::model::render::SSHD_CONFIG;
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for seen in &view.hosts {
+        problems.extend(passwords(seen));
         let platform = view.context(seen).platform;
         for &port in &seen.facts.setup.ssh_ports {
             problems.extend(
@@ -21,6 +23,18 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// The host's own configuration overrides ours, which only its administrator can have chosen.
+fn passwords(seen: &Seen<'_>) -> Option<Problem> {
+    let (facts, setup) = (seen.facts, &seen.facts.setup);
+    let what = format!(
+        "its SSH server accepts passwords, and {SSHD_CONFIG} cannot change that: set `PasswordAuthentication no` and \
+         `KbdInteractiveAuthentication no` in the server's configuration"
+    );
+    let is_overridden = setup.has_own_ssh_methods || facts.files.contains_key(SSHD_CONFIG);
+    (setup.accepts_ssh_passwords && is_overridden)
+        .then(|| Code::Firewall.at(&seen.host.name, false, what))
 }
 
 fn published(spec: &PlatformSpec, host: &Host, port: u16) -> Option<Problem> {

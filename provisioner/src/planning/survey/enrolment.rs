@@ -1,5 +1,6 @@
 //! Checks a host of the pool before the brokers get access to it, so that no tenant's order is the first to find a fault.
 
+use agent::component::Content;
 use anyhow::{Result, ensure};
 use config::broker::{PlansFile, parse_settings};
 use config::cluster::{ClusterSpec, Host};
@@ -8,13 +9,13 @@ use config::plans::Plan as Topology;
 use super::Wanted;
 use crate::host::environment::Environment;
 use crate::host::site::Site;
-use crate::model::plan::Action;
+use crate::model::plan::{Action, Phase};
 use crate::model::render::Texts;
 use crate::phases::packages;
 use crate::planning::{planner, preflight};
 
-/// Treats the host as the only one of a new cluster, which has every component. Installs the packages that it lacks, reports the
-/// warnings, and changes nothing else.
+/// Treats the host as the only one of a new cluster, which has every component. Installs the packages that it lacks, switches
+/// SSH passwords off, reports the warnings, and changes nothing else.
 ///
 /// # Errors
 /// Each fault for which a cluster would reject the host, whatever its settings.
@@ -46,6 +47,29 @@ pub(crate) fn prepare_pool_host(
         }
     }
     let view = wanted.view(&found);
+    // A neighbour could guess a free host's password. No receipt lists the file, because the host belongs to no cluster yet.
+    for component in view
+        .hosts
+        .iter()
+        .flat_map(|it| Phase::Packages.components(&view.context(it)))
+    {
+        for file in &component.files {
+            if let Content::Text(text) = &file.content {
+                site.run(
+                    &host.name,
+                    &["install", "-D", "--mode=644", "/dev/stdin", &file.path],
+                    text,
+                )?;
+            }
+        }
+        for line in &component.commands {
+            site.run(
+                &host.name,
+                &Vec::from_iter(line.iter().map(String::as_str)),
+                "",
+            )?;
+        }
+    }
     let item_bytes = |item: &str| wanted.bundle.item(item).map_or(0, |it| it.bytes);
     let plan = planner::plan(&view);
     let mut faults = Vec::new();

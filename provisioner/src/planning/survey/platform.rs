@@ -110,6 +110,7 @@ impl Wanted {
             has_secrets_serial,
             has_provider_adoption,
             has_patches,
+            has_broker_addresses,
         ] = [
             Capability::Generation,
             Capability::Unbind,
@@ -117,6 +118,7 @@ impl Wanted {
             Capability::SecretsSerial,
             Capability::ProviderAdoption,
             Capability::Patches,
+            Capability::SafeDefaults,
         ]
         .map(|it| !bundle.binary_lacks("provisioner", it));
         ensure!(
@@ -202,6 +204,7 @@ impl Wanted {
             has_secrets_serial,
             has_provider_adoption,
             has_patches,
+            has_broker_addresses,
         }));
         Ok(wanted)
     }
@@ -254,6 +257,7 @@ impl Wanted {
                 has_etcd: true,
                 broker: seen.host.clone(),
                 routers: BTreeMap::new(),
+                leaving_brokers: [].into(),
             });
             let mut query = planner::query(&view.context(&seen), &view.known.items);
             query.ports = source.spec.required_ports(seen.host);

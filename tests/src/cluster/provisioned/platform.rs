@@ -151,6 +151,45 @@ impl Platform {
         })
     }
 
+    /// Starts from the file that `platform init` writes for the same hosts. Only the names of accounts, the local CA, the bundle and what
+    /// the test hosts need are carried over.
+    ///
+    /// # Errors
+    /// If the command fails, or a name server does not start.
+    pub fn start_from_init(&mut self) -> Result<()> {
+        let addresses = |hosts: &Value| {
+            let hosts = hosts.as_array().into_iter().flatten();
+            Vec::from_iter(hosts.filter_map(|it| it["address"].as_str())).join(",")
+        };
+        let (edge, pool) = (
+            addresses(&self.spec["edge"]),
+            addresses(&self.spec["pool"]["hosts"]),
+        );
+        self.site.provision(
+            &[
+                "platform", "init", "--zone", ZONE, "--edge", &edge, "--pool", &pool,
+            ],
+            0,
+        )?;
+        let file = self.site.home.join("platform.yaml");
+        let written = config::document::parse(&fs::read_to_string(&file)?).root;
+        let written = written.context("the file is not YAML")?.to_json();
+        let described = std::mem::replace(&mut self.spec, written);
+        for path in [
+            "acme",
+            "backups",
+            "broker.router_ca",
+            "catalog.releases",
+            "catalog.cluster.allow_cgroup_v1",
+        ] {
+            if let Some(value) = described.pointer(&format!("/{}", path.replace('.', "/"))) {
+                *self.field(path) = value.clone();
+            }
+        }
+        *self.field("accounts") = json!(TENANTS.map(|it| json!({"name": it})));
+        self.delegate_zone()
+    }
+
     /// Delegates the zone to the edge hosts. They serve it from the next [`Platform::apply`] on, and need no hook.
     ///
     /// # Errors

@@ -13,7 +13,7 @@ use harness::hosts::namespace::Host;
 use harness::tool::Tool;
 use serde_json::json;
 
-use super::{ACME, Day};
+use super::{ACME, Day, pods};
 use crate::operations::isolation::are_requests_readable_on;
 use crate::{etcd, shell};
 
@@ -59,7 +59,6 @@ pub(super) fn configure(platform: &mut Platform, pool: &[&str]) -> Result<()> {
     let edge = platform.router_address();
     *platform.field("catalog.cluster.monitoring") = json!({"from": [operator]});
     *platform.field("catalog.cluster.firewall") = json!({
-        "ssh_from": [operator],
         "expose": [{"ports": [Site::NODE_PORT], "from": [operator]}],
         "pods": {"deny": [edge]},
     });
@@ -91,6 +90,10 @@ pub(super) fn check(day: &Day, hosts: ClusterHosts) -> Result<()> {
     for check in CHECKS {
         checks.run(|| check(&cluster));
     }
+    checks.run(|| no_host_accepts_a_password(&day.platform));
+    checks.run(|| pods::a_credential_for_one_namespace_gives_no_root(&day.platform, owner));
+    pods::deploy_vault(owner, site.host(hosts.worker))?;
+    checks.run(|| pods::a_pod_cannot_take_the_address_of_another(owner, site.host(hosts.worker)));
     owner.kubectl_with(&["delete", "-f", "-"], &blog).map(drop)
 }
 
@@ -141,6 +144,40 @@ pub(super) fn the_next_holder_of_an_address_gets_nothing(day: &mut Day, hosts: C
     }
 }
 
+/// Whether the server lists passwords among its methods.
+pub(crate) fn offers_passwords(from: &Host, server: &Host) -> bool {
+    let options = [
+        "BatchMode=yes",
+        "PreferredAuthentications=none",
+        "StrictHostKeyChecking=no",
+        "UserKnownHostsFile=/dev/null",
+    ];
+    let methods = wait::until_ok("the server's methods", || {
+        let ssh = Tool::new("ssh")
+            .args(["-F", "/dev/null"])
+            .args(options.map(|it| format!("-o{it}")));
+        let said = ssh
+            .args([format!("root@{}", server.v4)])
+            .namespace(Some(&from.namespace))
+            .run()?
+            .stderr;
+        anyhow::ensure!(said.contains("Permission denied (publickey"), "{said}");
+        Ok(said)
+    });
+    let methods = methods.unwrap();
+    methods.contains("password") || methods.contains("keyboard-interactive")
+}
+
+pub(crate) fn no_host_accepts_a_password(platform: &Platform) {
+    for host in &platform.site.hosts {
+        assert!(
+            !offers_passwords(platform.front().host(), host.host()),
+            "{}",
+            host.host().name
+        );
+    }
+}
+
 fn no_pod_takes_over_a_port_of_the_host(cluster: &GuardedCluster<'_>) {
     let expose = format!(
         "expose deploy/blog --name=git --port=22 --external-ip={}",
@@ -155,7 +192,7 @@ fn no_pod_takes_over_a_port_of_the_host(cluster: &GuardedCluster<'_>) {
     ]}});
     cluster
         .kubectl(&format!(
-            "run git --image=gatehouse.test/web:1 --overrides={spec}"
+            "run git -n=kube-system --image=gatehouse.test/web:1 --overrides={spec}"
         ))
         .unwrap();
     let has_rule = |worker: &&Host| {
@@ -178,7 +215,7 @@ fn no_pod_takes_over_a_port_of_the_host(cluster: &GuardedCluster<'_>) {
             "{metrics}"
         );
     }
-    cluster.kubectl("delete pod/git").unwrap();
+    cluster.kubectl("delete -n=kube-system pod/git").unwrap();
 }
 
 fn each_party_reaches_only_its_ports(cluster: &GuardedCluster<'_>) {

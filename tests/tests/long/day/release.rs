@@ -133,7 +133,7 @@ fn count_upgraded<'a>(
         .sum()
 }
 
-fn released_binaries() -> Result<PathBuf> {
+pub(crate) fn released_binaries() -> Result<PathBuf> {
     let directory = std::env::var_os(VARIABLE).map(PathBuf::from);
     directory.with_context(|| format!("{VARIABLE} is not set: run `./x test long day`"))
 }

@@ -136,6 +136,7 @@ fn upgrade(day: &mut Day) -> Result<()> {
         versions.matches(&format!("v{version}")).count() == 3,
         "not all are {version}: {versions}"
     );
+    super::pods::a_new_pod_has_a_seccomp_profile(owner)?;
     day.database.check("the upgrade")
 }
 

@@ -59,7 +59,7 @@ pub(super) fn look(
     };
     let is_foreign = |it: &String| receipt.trace(&Trace::Device(it.clone())).is_none();
     let environment = run::system(&["systemctl", "show-environment"], 10);
-    let (ssh_ports, ssh_client) = super::ssh::look();
+    let ssh = super::ssh::look();
     let has_tun = tree.at("/dev/net/tun").is_ok_and(|it| it.exists());
     Ok(Setup {
         places: places.collect::<Result<_>>()?,
@@ -72,8 +72,10 @@ pub(super) fn look(
         loopback_resolver: loopback_resolver(tree),
         name_servers: upstream_name_servers(tree),
         system: super::system::look(tree, &query.sysctls),
-        ssh_ports,
-        ssh_client,
+        ssh_ports: ssh.ports,
+        ssh_client: ssh.client,
+        has_own_ssh_methods: ssh.has_own_methods,
+        accepts_ssh_passwords: ssh.accepts_passwords,
         has_wireguard: super::kernel::has_wireguard(tree)
             || has_tun && is_installed(tunnel::USERSPACE),
         proxy: proxy(&environment.unwrap_or_default()),

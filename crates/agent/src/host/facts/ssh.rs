@@ -6,16 +6,51 @@ use std::net::IpAddr;
 
 use super::super::run;
 
-/// The server's ports, and the client's address.
-pub(super) fn look() -> (Vec<u16>, Option<IpAddr>) {
-    let mut ports = configured_ports(&run::system(&["sshd", "-T"], 10).unwrap_or_default());
+/// The fields of [`Setup`](crate::facts::Setup) that concern SSH.
+pub(super) struct SshFacts {
+    pub ports: Vec<u16>,
+    pub client: Option<IpAddr>,
+    pub has_own_methods: bool,
+    pub accepts_passwords: bool,
+}
+
+pub(super) fn look() -> SshFacts {
+    let settings = run::system(&["sshd", "-T"], 10).unwrap_or_default();
+    let mut ports = configured_ports(&settings);
     // sudo removes the variable from its child's environment.
     let mut ancestors = std::iter::successors(Some(std::process::id()), |it| parent(*it));
     let found =
         ancestors.find_map(|pid| connection(&fs::read(format!("/proc/{pid}/environ")).ok()?));
     // With socket activation or another server, the configuration does not have this port.
     ports.extend(found.map(|(_, port)| port));
-    (Vec::from_iter(ports), found.map(|(client, _)| client))
+    SshFacts {
+        ports: Vec::from_iter(ports),
+        client: found.map(|(client, _)| client),
+        has_own_methods: methods(&settings) != "any",
+        accepts_passwords: accepts_passwords(&settings),
+    }
+}
+
+/// The alternatives of `AuthenticationMethods`, each a list of methods that must all succeed.
+fn methods(settings: &str) -> &str {
+    let mut lines = settings.lines();
+    lines
+        .find_map(|it| it.strip_prefix("authenticationmethods "))
+        .unwrap_or("any")
+}
+
+fn accepts_passwords(settings: &str) -> bool {
+    let is_on = |it| {
+        [
+            "passwordauthentication yes",
+            "kbdinteractiveauthentication yes",
+        ]
+        .contains(&it)
+    };
+    settings.lines().any(is_on)
+        && methods(settings)
+            .split(' ')
+            .any(|it| !it.contains("publickey"))
 }
 
 fn parent(pid: u32) -> Option<u32> {
@@ -53,6 +88,22 @@ fn connection(environment: &[u8]) -> Option<(IpAddr, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_beside_a_key_is_a_second_factor() {
+        for (password, interactive, methods, is_enough) in [
+            ("yes", "no", "any", true),
+            ("no", "yes", "any", true),
+            ("no", "no", "any", false),
+            ("yes", "no", "publickey,password", false),
+            ("yes", "no", "publickey password", true),
+        ] {
+            let settings = format!(
+                "passwordauthentication {password}\nkbdinteractiveauthentication {interactive}\nauthenticationmethods {methods}\n"
+            );
+            assert_eq!(accepts_passwords(&settings), is_enough, "{settings}");
+        }
+    }
 
     #[test]
     fn ports_come_from_the_listen_addresses_and_the_connection() {

@@ -328,10 +328,10 @@ impl Cluster {
         days.is_some_and(|it| it <= URGENT_DAYS)
     }
 
-    /// Whether the tenant, the plan or the shared settings restrict its pods.
-    pub(crate) fn has_pod_security(&self) -> bool {
+    /// The Pod Security level that the tenant, the plan or the shared settings choose, or else the default.
+    pub(crate) fn pod_security(&self) -> &str {
         let level = self.setting("pod_security").and_then(|it| it.as_str());
-        level.is_some_and(|it| it != "privileged")
+        config::cluster::pod_security::level(level, self.release.kubernetes)
     }
 
     /// Whether its API servers should verify the broker's tokens at this release. Switching that on restarts them, which ends

@@ -7,6 +7,7 @@ use config::cluster::ClusterSpec;
 use config::guard::InboundMode;
 use proptest::prelude::*;
 use proptest::test_runner::Config;
+use serde_json::{Value, json};
 
 use super::world::{World, spec};
 use super::{MOST_ROUNDS, settle, told};
@@ -162,20 +163,71 @@ proptest! {
 }
 
 #[test]
-fn a_new_cluster_is_isolated_and_an_old_one_audits_until_it_is_asked() {
+fn a_new_cluster_is_isolated_and_an_old_one_enforces_after_a_quiet_day() {
     let state = |world: &World| (world.guard("h11").inbound.unwrap().mode, paths(world)[0]);
     assert_eq!(state(&cluster(false)), (InboundMode::Enforce, Some(true)));
     let (mut world, mut spec) = (cluster(true), file());
     assert_eq!(world.guard("h11").inbound, None);
     apply(&mut world, &spec, Worker::Healthy);
-    assert_eq!(state(&world), (InboundMode::Audit, Some(false)));
-    (spec.firewall.mode, spec.networks.wireguard) = (Some(InboundMode::Enforce), Some(true));
+    assert_eq!(state(&world), (InboundMode::Audit, Some(true)));
+    let flow = json!([{"source": "10.0.0.9", "protocol": "tcp", "port": 9100, "packets": 1}]);
+    for (mode, hours, audited, expected) in [
+        (None, 23, json!([]), InboundMode::Audit),
+        (None, 25, flow, InboundMode::Audit),
+        (Some(InboundMode::Audit), 25, json!([]), InboundMode::Audit),
+        (None, 25, json!([]), InboundMode::Enforce),
+    ] {
+        let started = world.look(&spec, |view| view.known.now) - hours * 3600;
+        world.tamper = Rc::new(move |host, facts| {
+            let text = &mut facts.commands.get_mut("guard").unwrap().stdout;
+            let mut status: Value = serde_json::from_str(text).unwrap();
+            status["daemon"]["started"] = started.into();
+            status["inbound"]["audited"] = if host == "h12" {
+                audited.clone()
+            } else {
+                json!([])
+            };
+            *text = status.to_string();
+        });
+        spec.firewall.mode = mode;
+        apply(&mut world, &spec, Worker::Healthy);
+        assert_eq!(state(&world).0, expected, "{mode:?} after {hours} hours");
+    }
+}
+
+#[test]
+fn ssh_admits_the_managers_and_remembers_whoever_has_applied() {
+    let sources = |world: &World, host| {
+        let from = world.guard(host).inbound.unwrap().ssh.from;
+        Vec::from_iter(from.iter().map(|it| it.base().to_string()))
+    };
+    let (mut world, mut spec) = (cluster(false), file());
+    let router = spec.routers[0].addresses[0].base().to_string();
+    for client in ["198.51.100.1", "198.51.100.2"] {
+        world.tamper = Rc::new(move |host, facts| {
+            // A hostile worker names a neighbour.
+            facts.setup.ssh_client = if host == "h12" { "203.0.113.9" } else { client }
+                .parse()
+                .ok();
+        });
+        apply(&mut world, &spec, Worker::Healthy);
+    }
+    for host in ["h1", "h11"] {
+        assert_eq!(
+            sources(&world, host),
+            ["198.51.100.1", "198.51.100.2", &router]
+        );
+    }
+    world.tamper = Rc::new(|_, facts| facts.setup.ssh_client = "198.51.100.3".parse().ok());
+    spec.firewall.ssh_from = Some(vec!["198.51.100.3".parse().unwrap()]);
     apply(&mut world, &spec, Worker::Healthy);
-    assert_eq!(state(&world), (InboundMode::Enforce, Some(true)));
-    assert!(
-        world.plan(&file()).is_empty(),
-        "unset fields keep their values"
-    );
+    assert_eq!(world.guard("h1").inbound.unwrap().ssh_recovery, None);
+    spec.firewall.ssh_from = None;
+    spec.brokers = vec!["198.51.100.3".parse().unwrap()];
+    apply(&mut world, &spec, Worker::Healthy);
+    assert_eq!(sources(&world, "h1"), ["198.51.100.3"]);
+    let recovery = world.guard("h1").inbound.unwrap().ssh_recovery;
+    assert!(recovery.unwrap().idle.is_some());
 }
 
 #[test]

@@ -477,6 +477,9 @@ impl World {
                 let (key, hash) = addons::noted(manifest);
                 self.manifests.insert(key, hash);
             }
+            Action::LabelPrivilegedNamespaces { .. } => {
+                ensure(self.answers_etcd(), "no API server")?
+            }
             Action::RemoveManifest(manifest) => {
                 drop(self.manifests.remove(&addons::noted(manifest).0))
             }

@@ -11,7 +11,7 @@ use crate::model::render::manifest::{Manifest, object};
 
 pub(crate) const MANIFEST: &str = "admission policies";
 /// The first minor release with a stable ValidatingAdmissionPolicy.
-pub(super) const WITH_POLICIES: u16 = 30;
+pub(crate) const WITH_POLICIES: u16 = 30;
 /// The first in which its expressions can parse addresses.
 const WITH_CIDR: u16 = 31;
 const NETWORKING: &str = "networking.k8s.io";
@@ -188,7 +188,7 @@ fn compared_with([version, kind]: [&str; 2], [mut policy, mut binding]: [Value; 
 }
 
 /// A policy and its binding.
-fn policy(
+pub(super) fn policy(
     name: &str,
     action: &str,
     [group, resource]: [&str; 2],
@@ -215,6 +215,6 @@ fn policy(
     ]
 }
 
-fn check(condition: &str, message: &str) -> Value {
+pub(super) fn check(condition: &str, message: &str) -> Value {
     json!({"expression": condition, "message": message})
 }

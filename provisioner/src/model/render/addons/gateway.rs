@@ -25,7 +25,7 @@ const PING: u16 = 8080;
 
 pub(crate) const ADDON: Addon = Addon {
     name: "gateway",
-    enabled: Enabled::Field(|spec| spec.gateway == Gateway::Builtin),
+    enabled: Enabled::Field(|spec, _| spec.gateway == Gateway::Builtin),
     components: &["traefik", "gateway-api"],
     manifest: |it| Some(manifest(it)),
 };

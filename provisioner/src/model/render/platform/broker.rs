@@ -310,6 +310,12 @@ fn plans(platform: &Platform) -> Value {
             )),
         );
     }
+    if source.has_broker_addresses {
+        plans = merged(
+            &plans,
+            json!({"cluster": {"brokers": platform.broker_addresses()}}),
+        );
+    }
     // Every router supports it, so a cluster that is ordered while one is down gets it too.
     if plans.pointer("/cluster/edge/mutual_tls").is_none()
         && plans.pointer("/cluster/edge/apps/passthrough") != Some(&json!(true))

@@ -28,6 +28,9 @@ pub(crate) struct Record {
     pub absent: BTreeSet<String>,
     /// The routers that all clusters admit.
     pub routers: BTreeSet<IpAddr>,
+    /// The brokers that all clusters admit. It is empty while they admit any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub brokers: BTreeSet<IpAddr>,
     /// Whether missing data must come from a backup.
     pub is_restoring: bool,
     pub operator_token: String,

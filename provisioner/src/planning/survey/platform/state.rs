@@ -10,7 +10,9 @@ use crate::backup::platform::Header;
 use crate::model::plan::view::complete_keys;
 use crate::model::plan::{Seen, View};
 use crate::model::render::etcd;
-use crate::model::render::platform::{BROKER_UNIT, Platform, ROUTER_UNIT, Record, Source, Store};
+use crate::model::render::platform::{
+    BROKER_UNIT, Platform, ROUTER_UNIT, Record, Source, Store, private_networks,
+};
 use crate::phases::etcd::recovery;
 use crate::phases::platform::BROKER_DATA;
 
@@ -66,6 +68,12 @@ pub(crate) fn platform(view: &View<'_>, source: &Arc<Source>, record: Record) ->
             .chain(serving)
             .map(|it| (it.name, it.address))
             .collect(),
+        leaving_brokers: view
+            .hosts_to_reset()
+            .iter()
+            .map(|it| it.address)
+            .filter(|it| record.brokers.contains(it))
+            .collect(),
         record,
     }
 }
@@ -101,6 +109,11 @@ pub(crate) fn starting_record(
         record.zone
     );
     check_hosts(view, source, &record)?;
+    // Clusters that reach the routers at private addresses have private ones themselves.
+    let is_private = |address| private_networks().iter().any(|it| it.contains(address));
+    if source.spec.routers.iter().all(|it| is_private(it.address)) {
+        record.change(|it| it.has_private_registry = true);
+    }
     ensure!(
         source.has_replication || !record.has_shared_broker,
         "the brokers' records are in etcd, and the platform's bundle is too old for that: set `bundle` to a new one"

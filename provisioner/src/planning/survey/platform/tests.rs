@@ -66,6 +66,7 @@ pub(crate) fn source_of(text: &str) -> Arc<Source> {
         has_secrets_serial: true,
         has_provider_adoption: true,
         has_patches: true,
+        has_broker_addresses: true,
     })
 }
 
@@ -329,6 +330,21 @@ fn a_new_router_is_closed_until_the_clusters_admit_it() {
 }
 
 #[test]
+fn a_new_broker_starts_only_when_the_clusters_admit_it() {
+    let before = World::with(&source(&[2]));
+    for count in 1.. {
+        let mut world = before.clone();
+        let is_last = world.apply(&source(&[1, 2]), count).unwrap();
+        let runs = world.facts["e1"].is_active(BROKER_UNIT);
+        assert!(!runs || world.is_rolled_out, "after {count} steps");
+        if is_last {
+            assert!(runs && world.record("e1").brokers.len() == 2);
+            break;
+        }
+    }
+}
+
+#[test]
 fn a_released_platform_gets_a_broker_on_each_host_and_cannot_go_back() {
     let mut world = World::with(&released(&[1, 2, 3]));
     world.is_rolled_out = true;
@@ -390,7 +406,13 @@ fn with_internal_hosts_no_edge_host_has_a_key_to_the_clusters() {
             .keys()
             .filter(|it| it.contains("ssh") || Path::new(it).extension() == Some("key".as_ref())),
     );
-    assert_eq!(keys, ["/etc/gatehouse/secrets/acme.key"]);
+    assert_eq!(
+        keys,
+        [
+            "/etc/gatehouse/secrets/acme.key",
+            crate::model::render::SSHD_CONFIG
+        ]
+    );
     let peers = &world.facts["i1"].commands[crate::model::render::nodeguard::PEERS].stdout;
     let (nodes, routers) = peers.split_once("routers:").unwrap();
     assert!(

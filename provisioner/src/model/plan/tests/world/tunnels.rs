@@ -75,7 +75,11 @@ impl World {
                 json!({"health": "ok", "daemon": {"refused": []}, "inbound": inbound}).to_string(),
             );
         }
-        for (query, path) in [(queries::KEYS, KEYS), (queries::PEERS, nodeguard::PEERS)] {
+        for (query, path) in [
+            (queries::KEYS, KEYS),
+            (queries::PEERS, nodeguard::PEERS),
+            (nodeguard::SSH_CLIENTS, nodeguard::SSH_CLIENTS),
+        ] {
             if let Some(text) = self.text(host, path) {
                 answer(query, text.clone());
             }

@@ -99,6 +99,7 @@ proptest! {
                 record: record.clone(),
                 has_etcd: false,
                 routers: BTreeMap::new(),
+                leaving_brokers: [].into(),
             };
             let files = broker::component(&platform, &platform.broker).files;
             let file = |path: &str| match files.iter().find(|it| it.path == path).map(|it| &it.content) {
@@ -196,6 +197,7 @@ fn groups_reach_the_broker_and_a_new_client_secret_restarts_it() {
         record,
         has_etcd: false,
         routers: BTreeMap::new(),
+        leaving_brokers: [].into(),
     };
     let files = broker::component(&platform, &platform.broker).files;
     let file = |end: &str| files.iter().find(|it| it.path.ends_with(end)).unwrap();

@@ -1,0 +1,42 @@
+//! Makes a host's SSH server accept only keys.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use agent::component::Component;
+
+use super::{Context, empty, text};
+
+/// sshd takes the first value of each setting, and cloud-init's file starts with 50.
+pub(crate) const SSHD_CONFIG: &str = "/etc/ssh/sshd_config.d/10-gatehouse.conf";
+
+/// What a host reports of its SSH server.
+#[derive(Clone, Debug, Default)]
+pub struct SshServer<'a> {
+    /// Its ports.
+    pub ports: &'a [u16],
+    /// The addresses from which the host has been managed.
+    pub clients: BTreeSet<IpAddr>,
+    /// Whether its `AuthenticationMethods` is set, as for a second factor. Without passwords, such a server might admit nobody.
+    pub has_own_methods: bool,
+}
+
+pub(super) fn component(context: &Context<'_>) -> Option<Component> {
+    (context.stack.has_safe_defaults && !context.ssh.has_own_methods).then(|| Component {
+        files: vec![text(
+            SSHD_CONFIG,
+            "PasswordAuthentication no\nKbdInteractiveAuthentication no\n",
+        )],
+        // Open connections stay. With socket activation no server may be running, and the next one reads the file.
+        commands: vec![
+            [
+                "sh",
+                "-c",
+                "! systemctl --quiet is-active ssh || systemctl reload ssh",
+            ]
+            .map(str::to_owned)
+            .into(),
+        ],
+        ..empty("ssh-server")
+    })
+}
