@@ -83,7 +83,7 @@ fn security_updates_are_the_default(site: &mut Site) {
     let before = pods_of_w2(site);
     let (rebooted, log) = maintain(site, 1);
     assert!(
-        log.contains("m1: the security updates failed") && log.contains("cannot read a mirror"),
+        log.contains("m1: install security updates") && log.contains("cannot read a mirror"),
         "{log}"
     );
     assert_eq!(rebooted, ["w1"], "{log}");
