@@ -361,6 +361,9 @@ pub struct TokenSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 315360000)]
     pub expires_in: Option<u32>,
+    /// Whether a request with the token in the last quarter of `expires_in` renews it for another `expires_in`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renewable: bool,
     /// Restrictions on the token; if absent, it has all of the tenant's permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
@@ -389,6 +392,9 @@ pub struct Token {
     /// Expiry time, in Unix seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
+    /// Whether its use renews it. A registry that cannot renew tokens omits this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewable: Option<bool>,
     /// Restrictions on the token; if absent, it has all of the tenant's permissions.
     #[serde(
         default,

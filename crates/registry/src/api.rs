@@ -79,6 +79,7 @@ pub fn app(api: Arc<Api>) -> Router {
             get(move |_: extract::NoQuery| std::future::ready((json, document.clone()))),
         )
         .layer(from_fn_with_state(Arc::clone(&api), stale::mark))
+        .layer(from_fn_with_state(Arc::clone(&api), tokens::renew))
         .layer(map_response_with_state(Arc::clone(&api), once_seen))
         .with_state(api)
 }

@@ -42,7 +42,7 @@ pub use queue::Queue;
 pub use quota::Quota;
 pub(crate) use routes::represent_in;
 pub use routes::{Expect, PutRoute, RoutePut, delete_route, etag, put_route, represent};
-pub use tokens::{Withdrawn, create_token, revoke_token, withdraw_all_of};
+pub use tokens::{Withdrawn, create_token, renew_token, revoke_token, withdraw_all_of};
 pub use zones::{ZoneChange, ZoneChanged, delete_zone, put_zone, zone_etag};
 
 /// How often a change is tried while others come between.

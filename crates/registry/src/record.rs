@@ -166,9 +166,21 @@ pub struct Token {
     /// When it stops being valid, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
+    /// For how many seconds a renewal makes it valid; it is never renewed when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub period: Option<u32>,
     /// What it is good for; everything that is the tenant's when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
+}
+
+impl Token {
+    /// Its new expiry, if a request at this time renews it: in the last quarter of its period.
+    #[must_use]
+    pub fn renewed_expiry(&self, now: u64) -> Option<u64> {
+        let (period, left) = (u64::from(self.period?), self.expires?.checked_sub(now)?);
+        (1..=period / 4).contains(&left).then_some(now + period)
+    }
 }
 
 /// The secrets from which routers derive the keys of session tickets: previous, current, next.

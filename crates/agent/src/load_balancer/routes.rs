@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use config::net::IpRange;
@@ -18,6 +19,9 @@ use super::{Settings, TOKEN};
 use crate::component::{Authority, Shared};
 use crate::kube_api::ObjectList;
 use crate::tcp_relay::{DOMAIN, Destination};
+
+/// The registry renews only a token that is used, so even a cluster without load balancers has a complete round this often.
+const IDLE_INTERVAL: Duration = Duration::from_hours(24);
 use crate::{layout, sha256};
 
 /// The most endpoints of one route. Every router checks each of them, and any worker's relay reaches every pod.
@@ -27,8 +31,8 @@ pub(super) struct Edge {
     pub settings: Settings,
     /// The cluster's CAs as of the last complete round. The registry shows only their digest.
     ca: String,
-    /// Whether the last complete round left no route, so that a cluster without load balancers sends no requests.
-    is_empty: bool,
+    /// The time of the last complete round, if it left no route. A cluster without load balancers sends hardly any requests.
+    empty_at: Option<SystemTime>,
 }
 
 /// One round's connections. They are not kept, because the token is replaced from time to time.
@@ -42,7 +46,7 @@ impl Edge {
         Self {
             settings,
             ca: String::new(),
-            is_empty: false,
+            empty_at: None,
         }
     }
 
@@ -53,10 +57,11 @@ impl Edge {
         objects: &ObjectList<ServiceObject>,
         workers: &WorkerAddresses,
     ) -> Result<Vec<Published>> {
-        if services.is_empty() && self.is_empty {
+        let is_recent = |time: SystemTime| time.elapsed().is_ok_and(|age| age < IDLE_INTERVAL);
+        if services.is_empty() && self.empty_at.is_some_and(is_recent) {
             return Ok(Vec::new());
         }
-        self.is_empty = false;
+        self.empty_at = None;
         let (registries, tenant) = (
             Registries::new(&self.settings)?,
             Some(&*self.settings.tenant),
@@ -149,7 +154,7 @@ impl Edge {
                 .await?;
         }
         self.ca = ca;
-        self.is_empty = services.is_empty() && reserved.is_empty();
+        self.empty_at = (services.is_empty() && reserved.is_empty()).then(SystemTime::now);
         Ok(all)
     }
 }

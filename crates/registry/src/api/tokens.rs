@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::Extension;
-use axum::extract::State;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
 use daemon::timestamp::unix_seconds;
 use http::StatusCode;
 use registry_client::token::TokenKind;
@@ -46,6 +48,7 @@ pub(super) async fn list(
         note: token.note.clone(),
         created: token.created,
         expires: token.expires,
+        renewable: Some(token.period.is_some()),
         scope: token.scope.clone(),
     });
     Ok(Json(Tokens {
@@ -78,6 +81,7 @@ pub(super) async fn create(
     let now = unix_seconds(SystemTime::now());
     let expires = spec.expires_in.map(|seconds| now + u64::from(seconds));
     let mut record = new.record(&spec.tenant, &spec.note, now, expires);
+    record.period = spec.expires_in.filter(|_| spec.renewable);
     record.scope = spec.scope;
     let revision = change::create_token(&api.registry, &new.token.id, &record).await?;
     let change = Change {
@@ -158,4 +162,19 @@ pub(super) async fn revoke(
         Extension(consequences),
         Json(revoked),
     ))
+}
+
+/// Renews the caller's token if that is due. The request is served whether or not the store takes the renewal.
+pub(super) async fn renew(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+    let caller = request.extensions().get::<Caller>();
+    if let Some(id) = caller.and_then(|caller| caller.id.strip_prefix("token:")) {
+        let now = unix_seconds(SystemTime::now());
+        let is_due =
+            (api.registry.view().token(id)).is_some_and(|it| it.renewed_expiry(now).is_some());
+        if is_due && api.registry.is_reachable() {
+            // The next request tries again.
+            let _ = change::renew_token(&api.registry, id, now).await;
+        }
+    }
+    next.run(request).await
 }

@@ -198,6 +198,7 @@ impl NewToken {
             note: note.to_owned(),
             created,
             expires,
+            period: None,
             scope: None,
         }
     }
@@ -262,6 +263,7 @@ mod tests {
             note: "CI".to_owned(),
             created: 7,
             expires: Some(9),
+            period: None,
             scope: None,
         };
         assert_eq!(new.record("acme", "CI", 7, Some(9)), expected);

@@ -62,6 +62,38 @@ pub async fn create_token(
     Ok(revision)
 }
 
+/// Extends a token's validity, if that is due at `now`, in Unix seconds. A token that was revoked meanwhile stays revoked.
+///
+/// # Errors
+/// If the store does not take it.
+pub async fn renew_token(registry: &RouteRegistry, id: &str, now: u64) -> Result<(), Problem> {
+    let key = keys::token(id);
+    let (_, expires) = transact(registry, &[Range::key(&key)], |listing| {
+        let stored = listing.entries.first();
+        let token = stored.and_then(|entry| serde_json::from_slice::<Token>(&entry.value).ok());
+        let Some((expires, mut token)) = token.and_then(|it| Some((it.renewed_expiry(now)?, it)))
+        else {
+            return Ok(Decision::Nothing(None));
+        };
+        token.expires = Some(expires);
+        let put = Put {
+            key: key.clone(),
+            value: serde_json::to_vec(&token).expect("a token is JSON").into(),
+            lease: None,
+        };
+        let transaction = Transaction {
+            puts: vec![put],
+            ..Transaction::default()
+        };
+        Ok(Decision::Commit(transaction, Some(expires)))
+    })
+    .await?;
+    if let Some(expires) = expires {
+        tracing::info!(id, expires, "renewed a token");
+    }
+    Ok(())
+}
+
 /// Forgets a token: from now on it proves nothing. Tells whose it was, if there was one.
 ///
 /// # Errors

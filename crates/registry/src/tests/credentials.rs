@@ -1,10 +1,14 @@
 //! Which credential made what, and what to do when one has leaked.
 
+use std::time::SystemTime;
+
+use daemon::timestamp::unix_seconds;
 use serde_json::{Value, json};
 
 use super::lab::{Lab, announcement, operator};
 use crate::auth::audit::{Change, Consequences};
 use crate::auth::{Caller, Role};
+use crate::{change, record};
 
 const W1: &str = "/v1/tenants/a/instances/w1";
 
@@ -174,4 +178,46 @@ async fn a_router_that_missed_a_rotation_accepts_no_credential_and_writes_nothin
     set_own_serial(7);
     tokens.operators().unwrap().reload();
     assert_eq!((is_outdated(), write().await), (false, 201));
+}
+
+#[tokio::test]
+async fn only_a_renewable_token_in_its_last_quarter_is_renewed_by_its_use() {
+    const PERIOD: u32 = 4000;
+    let lab = Lab::new().await;
+    let now = unix_seconds(SystemTime::now());
+    for (id, period, expires, is_renewed) in [
+        ("due", Some(PERIOD), now + 900, true),
+        ("early", Some(PERIOD), now + 2000, false),
+        ("expired", Some(PERIOD), now, false),
+        ("fixed", None, now + 900, false),
+    ] {
+        let token = record::Token {
+            tenant: "a".to_owned(),
+            sha256: String::new(),
+            note: String::new(),
+            created: 0,
+            expires: Some(expires),
+            period,
+            scope: None,
+        };
+        change::create_token(&lab.registry, id, &token)
+            .await
+            .unwrap();
+        lab.settle().await;
+        let caller = Caller {
+            id: format!("token:{id}").into(),
+            role: Role::Tenant("a".into()),
+            scope: None,
+        };
+        lab.call(&caller, "GET", "/v1/routes", Value::Null).await;
+        lab.settle().await;
+        let stored = lab.registry.view().token(id).unwrap().expires.unwrap();
+        assert_eq!(stored >= now + u64::from(PERIOD), is_renewed, "{id}");
+        assert_eq!(stored != expires, is_renewed, "{id}");
+    }
+    change::revoke_token(&lab.registry, "early").await.unwrap();
+    let renewal = change::renew_token(&lab.registry, "early", now + 1500);
+    renewal.await.unwrap();
+    lab.settle().await;
+    assert_eq!(lab.registry.view().token("early"), None);
 }

@@ -3,12 +3,11 @@
 use agent::load_balancer::TOKEN;
 use agent::protocol::{NewFile, Source};
 use anyhow::Result;
-use registry_client::types::{Token, TokenSpec};
+use registry_client::types::Token;
 
 use super::{Held, tokens};
 use crate::host::edge::Edge;
 use crate::host::site::Site;
-use crate::model::pki;
 use crate::model::plan::{Known, Seen};
 
 fn note(host: &str) -> String {
@@ -35,14 +34,8 @@ pub(super) fn due(held: &Held, seen: &Seen<'_>, known: &Known) -> Option<&'stati
 
 /// The controller reads its token in each round, so it needs no restart.
 pub(super) fn issue(site: &Site<'_>, edge: &Edge, host: &str) -> Result<()> {
-    let spec = TokenSpec {
-        tenant: site.spec.name.clone(),
-        note: note(host),
-        expires_in: Some(pki::LIFETIME.try_into()?),
-        scope: None,
-    };
-    let held = Held::of(edge, &spec.tenant)?;
-    let made = edge.ask(async |client| client.create_token(&spec).await)?;
+    let held = Held::of(edge, &site.spec.name)?;
+    let made = tokens::create(edge, &site.spec.name, note(host), None)?;
     let file = NewFile {
         path: TOKEN.to_owned(),
         mode: 0o600,

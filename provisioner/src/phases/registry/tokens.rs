@@ -8,7 +8,7 @@ use agent::facts::FileFact;
 use agent::protocol::{NewFile, Request, Source, UnitAction};
 use anyhow::{Result, bail};
 use config::net::IpRange;
-use registry_client::types::{Scope, Token, TokenSpec};
+use registry_client::types::{NewToken, Scope, Token, TokenSpec};
 
 use super::Held;
 use crate::host::edge::Edge;
@@ -77,28 +77,57 @@ pub(super) fn due_by_age(token: &Token, known: &Known) -> Option<&'static str> {
     let expires = token.expires.and_then(|it| i64::try_from(it).ok());
     if expires.is_some_and(|it| it - known.now <= pki::RENEWED_BEFORE) {
         Some("two thirds of its token's lifetime have passed")
+    } else if token.renewable == Some(false) {
+        Some("the route registry does not renew its token")
     } else {
-        expires
-            .is_some_and(|it| known.renews_early(it))
+        // A renewal by the registry keeps the secret, so the expiry does not tell its age.
+        let created = token.created.cast_signed();
+        (expires.is_some() && known.renews_early(created + pki::LIFETIME))
             .then_some("its token is renewed early")
     }
+}
+
+/// Creates a token that the registry renews for as long as its host uses it.
+pub(super) fn create(
+    edge: &Edge,
+    tenant: &str,
+    note: String,
+    scope: Option<Scope>,
+) -> Result<NewToken> {
+    let spec = TokenSpec {
+        tenant: tenant.to_owned(),
+        note,
+        expires_in: Some(pki::LIFETIME.try_into()?),
+        renewable: true,
+        scope,
+    };
+    edge.ask(async |client| match client.create_token(&spec).await {
+        // An older registry rejects the field.
+        Err(error)
+            if error
+                .problem()
+                .is_some_and(|it| it.detail.contains("renewable")) =>
+        {
+            let fixed = TokenSpec {
+                renewable: false,
+                ..spec.clone()
+            };
+            client.create_token(&fixed).await
+        }
+        result => result,
+    })
 }
 
 /// Writes a new token. Of the older ones, only the one that the host announces with stays valid.
 pub(super) fn issue(site: &Site<'_>, edge: &Edge, host: &str) -> Result<()> {
     let tenant = &site.spec.name;
-    let spec = TokenSpec {
-        tenant: tenant.clone(),
-        note: note(host),
-        expires_in: Some(pki::LIFETIME.try_into()?),
-        scope: Some(Scope {
-            instance: Some(host.to_owned()),
-            patterns: Vec::new(),
-            addresses: vec![IpRange::single(site.host(host)?.address)],
-        }),
+    let scope = Scope {
+        instance: Some(host.to_owned()),
+        patterns: Vec::new(),
+        addresses: vec![IpRange::single(site.host(host)?.address)],
     };
     let held = Held::of(edge, tenant)?;
-    let made = edge.ask(async |client| client.create_token(&spec).await)?;
+    let made = create(edge, tenant, note(host), Some(scope))?;
     let file = NewFile {
         path: registrar::TOKEN.to_owned(),
         mode: 0o600,
@@ -165,6 +194,7 @@ mod tests {
             note: note("h11"),
             created: 0,
             expires: pki::LIFETIME.try_into().ok(),
+            renewable: Some(true),
             scope: Some(Scope {
                 addresses: vec![IpRange::single(host.address)],
                 ..Scope::default()
@@ -202,6 +232,29 @@ mod tests {
         assert!(reason(0, 400, ["a", "a"], None).is_some());
         assert!(reason(1, 2, ["a", "a"], Some(pki::DAY)).is_some());
         assert_eq!(reason(1, 0, ["a", "a"], Some(0)), None);
+    }
+
+    #[test]
+    fn a_token_that_the_registry_has_renewed_is_replaced_only_on_request() {
+        let token = |renewable| Token {
+            id: String::new(),
+            tenant: "acme".to_owned(),
+            note: note("h11"),
+            created: 0,
+            expires: (640 * pki::DAY).try_into().ok(),
+            renewable,
+            scope: None,
+        };
+        let known = |renew_before| Known {
+            now: 300 * pki::DAY,
+            renew_before,
+            ..Known::default()
+        };
+        assert_eq!(due_by_age(&token(Some(true)), &known(None)), None);
+        assert!(due_by_age(&token(Some(true)), &known(Some(pki::DAY))).is_some());
+        // An older registry could not do better.
+        assert_eq!(due_by_age(&token(None), &known(None)), None);
+        assert!(due_by_age(&token(Some(false)), &known(None)).is_some());
     }
 
     #[test]

@@ -152,6 +152,7 @@ fn create(args: &CreateArgs, connection: &ConnectionArgs) -> anyhow::Result<()> 
         tenant,
         note: args.note.clone(),
         expires_in: args.expires_in,
+        renewable: false,
         scope: (scope != Scope::default()).then_some(scope),
     };
     let new = session.ask(async |client| client.create_token(&spec).await)?;

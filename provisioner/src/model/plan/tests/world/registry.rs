@@ -56,6 +56,7 @@ impl World {
                     note,
                     created: self.last,
                     expires: None,
+                    renewable: Some(true),
                     scope: Some(Scope {
                         addresses: vec![IpRange::single(self.address(host))],
                         ..Scope::default()
