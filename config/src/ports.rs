@@ -46,6 +46,8 @@ pub const OIDC_RELAY: u16 = 10271;
 pub const TCP_RELAY: u16 = 10272;
 /// Where masters store the second copy of their scheduled backups, by mutual TLS.
 pub const BACKUP_COPY: u16 = 10273;
+/// Where masters renew a worker's certificates, by mutual TLS.
+pub const CERTIFICATE_RENEWAL: u16 = 10274;
 
 /// The port of an SSH server, unless `ssh.port` or the host reports another.
 pub const SSH: u16 = 22;

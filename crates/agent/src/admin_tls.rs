@@ -12,6 +12,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConnection, ServerConfig, ServerConnection, StreamOwned};
 
 use crate::component::{Authority, Shared};
+use crate::host::Tree;
 use crate::host::get::Trust;
 use crate::layout;
 
@@ -20,11 +21,22 @@ const DATA_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Completes the handshake with an administrator. `identity` is the stem of the server's certificate.
 pub(crate) fn accept(
+    socket: TcpStream,
+    identity: &str,
+) -> Result<StreamOwned<ServerConnection, TcpStream>> {
+    accept_in(&Tree::new("/"), socket, identity)
+}
+
+/// The same, with the certificates below a root directory.
+pub(crate) fn accept_in(
+    tree: &Tree,
     mut socket: TcpStream,
     identity: &str,
 ) -> Result<StreamOwned<ServerConnection, TcpStream>> {
     set_timeout(&socket, HANDSHAKE_TIMEOUT)?;
-    let roots = pem::authorities(&fs::read(ca())?)?.roots().clone();
+    let roots = pem::authorities(&fs::read(tree.at(ca())?)?)?
+        .roots()
+        .clone();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let clients =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
@@ -33,8 +45,8 @@ pub(crate) fn accept(
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(clients)
         .with_single_cert(
-            pem::parse_chain(&fs::read(format!("{identity}.crt"))?)?,
-            pem::parse_key(&fs::read(format!("{identity}.key"))?)?,
+            pem::parse_chain(&fs::read(tree.at(&format!("{identity}.crt"))?)?)?,
+            pem::parse_key(&fs::read(tree.at(&format!("{identity}.key"))?)?)?,
         )?;
     let mut connection = ServerConnection::new(Arc::new(config))?;
     while connection.is_handshaking() {

@@ -17,6 +17,7 @@ use crate::ingress_guard;
 use crate::load_balancer;
 use crate::oidc;
 use crate::pod_addresses;
+use crate::renewal;
 use crate::storage::controller::{self, ControllerArgs};
 use crate::storage::{jobs, shutdown, stream};
 use crate::tcp_relay::{self, RelayArgs};
@@ -82,6 +83,12 @@ pub enum Command {
     /// Store the second copy of a master's scheduled backups
     #[command(hide = true)]
     BackupCopyServer(CopyServerArgs),
+    /// Renew the certificates of this master's cluster that expire soon
+    #[command(hide = true)]
+    RenewCertificates,
+    /// Let the masters renew this worker's certificates
+    #[command(hide = true)]
+    RenewalServer,
     /// Run one job on this worker's persistent volumes
     #[command(hide = true)]
     Storage {
@@ -118,6 +125,8 @@ impl Command {
                 "backup-copy-server",
                 with_logging(|| backup_copy::run(args)),
             ),
+            Self::RenewCertificates => ("renew-certificates", with_logging(renewal::master::run)),
+            Self::RenewalServer => ("renewal-server", with_logging(renewal::worker::run)),
             Self::EgressProxy => ("egress-proxy", with_logging(egress::run)),
             Self::IngressGuard => ("ingress-guard", with_logging(ingress_guard::run)),
             Self::LoadBalancer => ("load-balancer", with_logging(load_balancer::run)),

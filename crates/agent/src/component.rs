@@ -2,6 +2,8 @@
 //!
 //! The provisioner makes these values out of `cluster.yaml`; the planner holds them against what is on the host.
 
+use certificates::issue::Subject;
+use rcgen::ExtendedKeyUsagePurpose;
 use serde::{Deserialize, Serialize};
 
 /// One part of a cluster on one host, such as `etcd` or `kubelet`.
@@ -137,7 +139,7 @@ impl Shared {
 }
 
 /// A certificate and its key. The key is made for this host and stands on no other.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     /// Path of both files without `.crt` and `.key`: `/etc/kubernetes/pki/apiserver`. The key has mode 0600.
     pub stem: String,
@@ -156,7 +158,27 @@ pub struct Certificate {
     /// Whether it expires with its CA, because its host cannot renew it.
     pub is_long_lived: bool,
     /// The user that owns both files.
+    #[serde(skip)]
     pub owner: Option<&'static str>,
+}
+
+impl Certificate {
+    /// What its CA certifies.
+    #[must_use]
+    pub fn subject(&self) -> Subject<'_> {
+        use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        Subject {
+            common_name: &self.common_name,
+            organization: self.organization.as_deref(),
+            names: &self.names,
+            usages: match (self.client, self.server) {
+                (true, true) => const { &[ClientAuth, ServerAuth] },
+                (true, false) => const { &[ClientAuth] },
+                (false, true) => const { &[ServerAuth] },
+                (false, false) => &[],
+            },
+        }
+    }
 }
 
 /// How to see that something works.

@@ -39,5 +39,6 @@ mod wireguard;
 
 pub mod backup_copy;
 pub mod load_balancer;
+pub mod renewal;
 
 pub mod cli;

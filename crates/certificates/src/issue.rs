@@ -5,7 +5,7 @@ use std::fmt;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _, SerialNumber,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, SubjectPublicKeyInfo,
 };
 use time::{Duration, OffsetDateTime};
 use x509_parser::certificate::X509Certificate;
@@ -190,6 +190,19 @@ impl Signer {
         self.issue_until(subject, now, self.ends)
     }
 
+    /// Issues a certificate for a public key whose private key stays with its holder. It does not outlive its CA.
+    ///
+    /// # Errors
+    /// If a name is invalid.
+    pub fn sign(
+        &self,
+        subject: &Subject<'_>,
+        public_key: &SubjectPublicKeyInfo,
+        now: OffsetDateTime,
+    ) -> Result<String, rcgen::Error> {
+        self.sign_until(subject, public_key, now, self.ends.min(now + LEAF))
+    }
+
     fn issue_until(
         &self,
         subject: &Subject<'_>,
@@ -197,6 +210,19 @@ impl Signer {
         expiry: OffsetDateTime,
     ) -> Result<Pair, rcgen::Error> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        Ok(Pair {
+            certificate: self.sign_until(subject, &key, now, expiry)?,
+            key: Zeroizing::new(key.serialize_pem()),
+        })
+    }
+
+    fn sign_until(
+        &self,
+        subject: &Subject<'_>,
+        key: &impl PublicKeyData,
+        now: OffsetDateTime,
+        expiry: OffsetDateTime,
+    ) -> Result<String, rcgen::Error> {
         let mut params = params(now, expiry)?;
         if let Some(organization) = subject.organization {
             params
@@ -212,10 +238,7 @@ impl Signer {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = subject.usages.to_vec();
-        Ok(Pair {
-            certificate: params.signed_by(&key, &self.issuer)?.pem(),
-            key: Zeroizing::new(key.serialize_pem()),
-        })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 }
 

@@ -18,6 +18,8 @@ pub enum Capability {
     MutualTls,
     /// The agent relays an OIDC provider's keys.
     Oidc,
+    /// The agent renews a cluster's certificates.
+    Renewal,
     /// The provisioner runs on edge hosts.
     Platform,
     /// The storage controller keeps volumes with snapshots, and the provisioner takes restore points.
@@ -73,6 +75,7 @@ impl Capability {
             Self::EdgeRole => "edge-role",
             Self::MutualTls => "mutual-tls",
             Self::Oidc => "oidc",
+            Self::Renewal => "renewal",
             Self::Platform => "platform",
             Self::VolumeSnapshots => "volume-snapshots",
             Self::VolumeQuota => "volume-quota",

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 linking::capabilities!(
     Oidc,
+    Renewal,
     VolumeSnapshots,
     VolumeQuota,
     SafeDefaults,

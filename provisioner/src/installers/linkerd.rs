@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use agent::layout;
 use agent::protocol::{NewFile, Source};
+use agent::renewal::mesh::{ANCHORS, CREDENTIAL_FLAGS, NAMESPACE};
 use agent::sha256;
 use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::ports::API_SERVER;
 use serde_json::{Value, json};
 
 use self::state::State;
@@ -27,8 +27,8 @@ use crate::model::pki::rotation::Step as Rotation;
 use crate::model::plan::action::AddonChange as Change;
 use crate::model::plan::{Action, ClusterPart, Phase, Plan, Step, View};
 use crate::model::problem::{Code, Problem};
-use crate::model::render::addons::linkerd::ADDON;
-use crate::model::render::addons::{IMAGES, network_policies};
+use crate::model::render::addons::linkerd::{ADDON, settings};
+use crate::model::render::addons::network_policies;
 use crate::model::render::ingress;
 use crate::phases::{addons, rollout};
 
@@ -45,14 +45,10 @@ pub(super) const INSTALLER: Installer = Installer {
     status: state::status,
 };
 
-/// Linkerd's own namespace.
-const NAMESPACE: &str = "linkerd";
 /// By which the cluster knows which one it has.
 const NOTE: &str = "linkerd";
 /// Under this key the cluster notes the Deployments that were installed.
 const DEPLOYMENTS: &str = "linkerd-deployments";
-/// The Secret with the anchors.
-const ANCHORS: &str = "gatehouse-mesh";
 /// Where a master keeps the issuer's key while Linkerd's command line reads it. In memory.
 const FOLDER: &str = "/run/gatehouse-mesh";
 const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
@@ -123,53 +119,8 @@ fn plan_control_plane(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     plan.steps.push(step.alone());
 }
 
-/// How this cluster's differs from any other.
 fn arguments(view: &View<'_>) -> Vec<String> {
-    let networks = &view.spec.networks;
-    let image = |item: &str| {
-        let reference = view.images.get(item).map_or("", String::as_str);
-        reference.rsplit_once(':').unwrap_or((reference, ""))
-    };
-    let (controller, proxy) = (
-        image("images/linkerd-controller.tar"),
-        image("images/linkerd-proxy.tar"),
-    );
-    let mut settings = vec![
-        // A comma would begin another setting.
-        format!("clusterNetworks={}\\,{}", networks.pods, networks.services),
-        format!("clusterDomain={}", view.spec.dns.cluster_domain),
-        format!("proxyInit.kubeAPIServerPorts=443\\,{API_SERVER}"),
-        format!("controllerImage={}", controller.0),
-        format!("controllerImageVersion={}", controller.1),
-        format!("proxy.image.name={}", proxy.0),
-        format!("proxy.image.version={}", proxy.1),
-        // It would tell its makers about the cluster every day.
-        "disableHeartBeat=true".to_owned(),
-        // While no injector answers, pods are refused instead of started without a proxy. The webhook skips kube-system and
-        // Linkerd's own namespace, so DNS and the injector itself can always start.
-        "webhookFailurePolicy=Fail".to_owned(),
-        "priorityClassName=system-cluster-critical".to_owned(),
-        "enablePodDisruptionBudget=true".to_owned(),
-        // An autoscaler by utilization needs a request in every container.
-        "proxy.resources.cpu.request=10m".to_owned(),
-        "proxy.resources.memory.request=20Mi".to_owned(),
-    ];
-    // With a prefix, so that it is never read as a number.
-    settings.extend(
-        ADDON
-            .image_digest(view.stack)
-            .map(|it| format!("podAnnotations.{IMAGES}=sha256-{it}")),
-    );
-    if view.spec.workers.len() > 1 {
-        // Linkerd's `--ha` wants three replicas, and reserves about a CPU on each worker.
-        let replicated = [
-            "controllerReplicas=2",
-            "enablePodAntiAffinity=true",
-            "deploymentStrategy.rollingUpdate.maxUnavailable=1",
-        ];
-        settings.extend(replicated.map(str::to_owned));
-    }
-    settings.iter().map(|it| format!("--set={it}")).collect()
+    settings(view.spec, view.stack, view.images)
 }
 
 /// Does what was planned.
@@ -255,12 +206,8 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
         file("issuer.crt", &issuer.certificate),
         file("issuer.key", &issuer.key),
     ];
-    let credentials = [
-        ("identity-trust-anchors-file", "anchors.crt"),
-        ("identity-issuer-certificate-file", "issuer.crt"),
-        ("identity-issuer-key-file", "issuer.key"),
-    ]
-    .map(|(flag, name)| format!("--{flag}={FOLDER}/{name}"));
+    let credentials = CREDENTIAL_FLAGS.iter().zip(&files);
+    let credentials = Vec::from_iter(credentials.map(|(flag, it)| format!("--{flag}={}", it.path)));
     let mut line = vec!["install", "--ignore-cluster"];
     line.extend(credentials.iter().chain(arguments).map(String::as_str));
     // `linkerd check` needs the Gateway API. A tenant's own version of it is left alone.

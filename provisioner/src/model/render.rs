@@ -29,6 +29,7 @@ pub mod platform;
 mod pod_addresses;
 pub(crate) mod pod_security;
 pub mod registrar;
+pub(crate) mod renewal;
 pub mod reserved;
 mod scheduler;
 mod ssh_server;
@@ -162,7 +163,11 @@ pub(crate) fn components_named(
         .map(|part| component(part, context))
         .chain(addon_binaries(context))
         .chain(ssh_server::component(context))
-        .chain(wireguard::component(context))
+        .chain(
+            is_wanted(wireguard::NAME)
+                .then(|| wireguard::component(context))
+                .flatten(),
+        )
         .chain(backup::copy_server(context))
         .filter(|component| is_wanted(component.name))
         .collect()
@@ -204,6 +209,8 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "tcp-relay" => load_balancer::relay(context),
         "load-balancer" => load_balancer::controller(context),
         "registrar" => registrar::component(context),
+        "renewal" => renewal::timer(context),
+        "renewal-server" => renewal::server(context),
         _ => unreachable!("a test renders every part of the table"),
     }
 }

@@ -62,6 +62,8 @@ pub struct Stack {
     pub supports_egress_proxy: bool,
     /// Whether it has the loop that closes Ingresses.
     pub supports_ingress_guard: bool,
+    /// Whether it renews the cluster's certificates.
+    pub supports_renewal: bool,
     /// Whether it has the controller and the relay for LoadBalancer Services.
     pub supports_load_balancers: bool,
     /// Whether they run. That also takes routers with TCP ports, and mutual TLS.
@@ -105,6 +107,7 @@ impl Stack {
             keeps_api_servers: false,
             supports_egress_proxy: true,
             supports_ingress_guard: true,
+            supports_renewal: true,
             supports_load_balancers: true,
             load_balancers: false,
             copies_backups: false,
@@ -128,6 +131,7 @@ impl Stack {
         TABLE
             .iter()
             .filter(move |part| part.belongs(spec, self.runtime, role))
+            .filter(|part| !part.name.starts_with("renewal") || self.supports_renewal)
             .filter(|part| part.name != "storage" || self.has_storage())
             .filter(|part| part.name != "network-policy" || self.network_policy)
             .filter(|part| part.name != "pod-addresses" || self.has_safe_defaults)

@@ -370,11 +370,12 @@ fn is_for_etcd(step: &Step) -> bool {
 
 /// Whether the API servers need a step. None that starts a controller or a backup does.
 fn is_for_api(step: &Step) -> bool {
-    const LATER: [&str; 4] = [
+    const LATER: [&str; 5] = [
         "kube-controller-manager",
         "kube-scheduler",
         "ingress-guard",
         "backup",
+        "renewal",
     ];
     step.phase_id.position() <= Phase::ControlPlane.position() && !installs(step, &LATER)
 }

@@ -3,6 +3,7 @@
 use super::Phase;
 use crate::model::plan::{Action, Plan, Step, View};
 use crate::model::render::backup::{TIMER, copy_server};
+use crate::model::render::renewal;
 
 pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();
@@ -39,6 +40,13 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
                 "stop storing the second copy of the backups",
             );
             let reason = "no master sends it here; the existing copy is kept";
+            plan.steps
+                .push(Step::new(phase, host, what, reason, Action::Stop(unit)));
+        }
+        let unit = renewal::unit(seen.role);
+        if !view.stack.supports_renewal && seen.facts.runs_own(unit) {
+            let (host, what) = (&seen.host.name, "stop renewing certificates");
+            let reason = "the bundle's Gatehouse binaries are too old for it";
             plan.steps
                 .push(Step::new(phase, host, what, reason, Action::Stop(unit)));
         }

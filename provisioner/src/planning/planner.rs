@@ -129,6 +129,7 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
     for unit in [
         backup::TIMER,
         agent::backup_copy::UNIT,
+        render::renewal::unit(context.role),
         nodeguard::UNIT,
         registrar::UNIT,
         render::network_policy::UNIT,

@@ -215,6 +215,7 @@ impl Wanted {
         stack.supports_egress_proxy = !bundle.binary_lacks(stack.agent(), Capability::EgressProxy);
         stack.supports_ingress_guard =
             !bundle.binary_lacks(stack.agent(), Capability::IngressGuard);
+        stack.supports_renewal = !bundle.binary_lacks(stack.agent(), Capability::Renewal);
         stack.supports_load_balancers = !bundle.binary_lacks(stack.agent(), Capability::TcpPorts);
         if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), Capability::Oidc) {
             bail!(

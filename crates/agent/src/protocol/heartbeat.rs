@@ -15,20 +15,34 @@ pub struct Peer {
     /// Milliseconds after `since` at which it was last heard.
     heard: AtomicU64,
     gone: AtomicBool,
+    is_local: bool,
 }
 
 impl Peer {
     /// A peer that was heard just now.
     pub fn new() -> Arc<Self> {
+        Self::start(false)
+    }
+
+    /// This process itself, which is never silent.
+    pub(crate) fn local() -> Arc<Self> {
+        Self::start(true)
+    }
+
+    fn start(is_local: bool) -> Arc<Self> {
         Arc::new(Self {
             since: Instant::now(),
             heard: AtomicU64::new(0),
             gone: AtomicBool::new(false),
+            is_local,
         })
     }
 
     /// For how long it has said nothing.
     pub fn silence(&self) -> Duration {
+        if self.is_local {
+            return Duration::ZERO;
+        }
         let heard = Duration::from_millis(self.heard.load(Ordering::Relaxed));
         self.since.elapsed().saturating_sub(heard)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent::call::Call;
+use agent::renewal::mesh::ISSUER;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use certificates::pem;
@@ -57,7 +58,7 @@ impl State {
         let lacks_issuer = issuer.is_some_and(|it| it.trim().is_empty());
         let missing = installed
             .filter(is_gone)
-            .chain(lacks_issuer.then_some("linkerd-identity-issuer"));
+            .chain(lacks_issuer.then_some(ISSUER));
         Self {
             issuer_end: issuer.and_then(expiry),
             not_ready: names(|it| it.status.ready_replicas != it.spec.replicas.max(1)),
@@ -90,7 +91,7 @@ fn deployments() -> Selection<Workload> {
 fn issuer() -> Selection<Summary> {
     kube::values("secrets", &["data", "crt.pem"])
         .namespace(NAMESPACE)
-        .name("linkerd-identity-issuer")
+        .name(ISSUER)
 }
 
 pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {

@@ -6,10 +6,8 @@ use std::fmt;
 use agent::component::{Authority, Certificate, Shared};
 use agent::layout;
 use agent::sha256;
-use certificates::issue::{self, Pair, Signer, Subject};
-use rcgen::{
-    ExtendedKeyUsagePurpose, KeyPair, PKCS_RSA_SHA256, PublicKeyData as _, SubjectPublicKeyInfo,
-};
+use certificates::issue::{self, Pair, Signer};
+use rcgen::{KeyPair, PKCS_RSA_SHA256, PublicKeyData as _, SubjectPublicKeyInfo};
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
@@ -195,16 +193,7 @@ impl Keyring {
         if wanted.server && wanted.authority == Authority::FrontProxy {
             return Err(KeyringError::NotItsPurpose(wanted.stem.clone()));
         }
-        let usages = [
-            wanted.client.then_some(ExtendedKeyUsagePurpose::ClientAuth),
-            wanted.server.then_some(ExtendedKeyUsagePurpose::ServerAuth),
-        ];
-        let subject = Subject {
-            common_name: &wanted.common_name,
-            organization: wanted.organization.as_deref(),
-            names: &wanted.names,
-            usages: &Vec::from_iter(usages.into_iter().flatten()),
-        };
+        let subject = wanted.subject();
         let signer = &self.authorities[&wanted.authority];
         let issued = if wanted.is_long_lived {
             signer.issue_long_lived(&subject, now)

@@ -56,7 +56,7 @@ impl Anchors {
         let now = OffsetDateTime::now_utc();
         let [certificates, keys] = self.texts();
         let signer = Signer::read(&certificates, &keys, now)?;
-        let issuer = signer.issue_authority("identity.linkerd.cluster.local", now);
+        let issuer = signer.issue_authority(agent::renewal::mesh::ISSUER_NAME, now);
         issuer.map_err(|error| error.to_string())
     }
 }

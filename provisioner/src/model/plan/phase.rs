@@ -168,6 +168,7 @@ impl Phase {
                 "ingress-guard",
                 "backup-copy",
                 "backup",
+                "renewal",
             ],
             Self::Workers => &[
                 "containerd",
@@ -181,6 +182,7 @@ impl Phase {
                 "kube-proxy",
                 "storage",
                 "backup-copy",
+                "renewal-server",
             ],
             Self::AddOns => &["gateway"],
             Self::Mesh => &["linkerd"],

@@ -2,7 +2,7 @@
 
 use agent::component::{Authority, Certificate, Component, File, Probe, Shared, Trace};
 use agent::sha256;
-use config::cluster::Runtime;
+use config::cluster::{Host, Runtime};
 use config::ports::KUBELET;
 use serde_json::json;
 
@@ -31,12 +31,22 @@ vm.max_map_count = 524288
 ";
 
 pub(crate) const CONFIG: &str = "/etc/kubernetes/kubelet.yaml";
+pub(super) const STEM: &str = "/etc/kubernetes/pki/kubelet";
+
+pub(super) fn certificate(host: &Host) -> Certificate {
+    let user = format!("system:node:{}", host.name);
+    Certificate {
+        // Not the loopback's names: by those, workers verify API servers.
+        names: vec![host.name.clone(), host.address.to_string()],
+        server: true,
+        ..client(STEM, Authority::Cluster, &user, Some("system:nodes"))
+    }
+}
 
 pub(super) fn component(context: &Context<'_>) -> Component {
-    const STEM: &str = "/etc/kubernetes/pki/kubelet";
     const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
     let host = context.host;
-    let user = format!("system:node:{}", host.name);
+    let user = certificate(host).common_name;
     let command = CommandLine::new(context.stack, "kubelet")
         .flag("config", CONFIG)
         .flag("kubeconfig", KUBECONFIG)
@@ -95,12 +105,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 ),
             ),
         ],
-        certificates: vec![Certificate {
-            // Not the loopback's names: by those, workers verify API servers.
-            names: vec![host.name.clone(), host.address.to_string()],
-            server: true,
-            ..client(STEM, Authority::Cluster, &user, Some("system:nodes"))
-        }],
+        certificates: vec![certificate(host)],
         unit: Some("kubelet.service"),
         ready: Some(Probe::Get {
             url: "http://127.0.0.1:10248/healthz".to_owned(),

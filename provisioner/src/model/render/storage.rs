@@ -3,6 +3,7 @@
 use agent::component::{Authority, Certificate, Component, Shared, Trace};
 use agent::layout;
 use agent::storage::volume::{IDENTITY, KUBECONFIG, ROOT};
+use config::cluster::Host;
 use config::ports::VOLUME_EXPORT;
 
 use super::unit::{self, CommandLine};
@@ -12,9 +13,18 @@ use super::{Context, at, client, empty, item, kubeconfig, shared, unit_file};
 pub(super) const GROUP: &str = "gatehouse:storage";
 const UNIT: &str = "gatehouse-storage.service";
 
+pub(super) fn certificate(host: &Host) -> Certificate {
+    let user = format!("{GROUP}:{}", host.name);
+    Certificate {
+        names: vec![host.address.to_string()],
+        server: true,
+        ..client(IDENTITY, Authority::Cluster, &user, Some(GROUP))
+    }
+}
+
 pub(super) fn component(context: &Context<'_>) -> Component {
     let host = context.host;
-    let user = format!("{GROUP}:{}", host.name);
+    let user = certificate(host).common_name;
     let mut command = CommandLine::new(context.stack, context.stack.agent())
         .word("storage-controller")
         .flag("node", &host.name);
@@ -47,11 +57,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 unit::service("Persistent volumes of this worker", "", &command, &[&own]),
             ),
         ],
-        certificates: vec![Certificate {
-            names: vec![host.address.to_string()],
-            server: true,
-            ..client(IDENTITY, Authority::Cluster, &user, Some(GROUP))
-        }],
+        certificates: vec![certificate(host)],
         unit: Some(UNIT),
         ready: Some(unit::active(UNIT)),
         leaves: vec![Trace::Folder(ROOT.to_owned())],

@@ -4,6 +4,7 @@ mod flags;
 mod hosts;
 mod mutual_tls;
 mod objects;
+mod renewal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -170,13 +171,19 @@ fn each_role_has_its_parts() {
     // A master that is also a worker needs no egress proxy.
     assert_eq!(
         names(SINGLE, Role::Single),
-        [&control[..2], &control[3..], &work, &["ssh-server"]].concat()
+        [
+            &control[..2],
+            &control[3..],
+            &work,
+            &["renewal", "ssh-server"]
+        ]
+        .concat()
     );
     assert_eq!(
         names(CLUSTERED, Role::Master),
         [
             &control[..],
-            &["backup", "flannel", "registrar", "ssh-server"]
+            &["backup", "flannel", "registrar", "renewal", "ssh-server"]
         ]
         .concat()
     );
@@ -187,7 +194,12 @@ fn each_role_has_its_parts() {
             &work[..4],
             &["volumes"],
             &work[4..],
-            &["ingress-certificate", "registrar", "ssh-server"]
+            &[
+                "ingress-certificate",
+                "registrar",
+                "renewal-server",
+                "ssh-server"
+            ]
         ]
         .concat()
     );

@@ -73,7 +73,7 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 26] = [
+pub const TABLE: [Part; 28] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
@@ -155,4 +155,10 @@ pub const TABLE: [Part; 26] = [
     part("tcp-relay", Hosts::Workers, &[agent::binary::NAME]),
     part("load-balancer", Hosts::Masters, &[agent::binary::NAME]),
     part("registrar", Hosts::All, &["router"]),
+    part("renewal", Hosts::Masters, &[agent::binary::NAME]),
+    part(
+        "renewal-server",
+        Hosts::WorkersAlone,
+        &[agent::binary::NAME],
+    ),
 ];
