@@ -26,7 +26,7 @@ for program in gatehouse router nodeguard provisioner; do
 done
 cp "$programs/provisioner-agent" "$source/bin"
 # Packages leave /usr/local to administrators.
-for unit in "$root"/router/systemd/*.service "$root"/nodeguard/systemd/*.service "$root"/provisioner/systemd/*.service; do
+for unit in "$root"/router/systemd/*.service "$root"/router/systemd/*.timer "$root"/nodeguard/systemd/*.service "$root"/provisioner/systemd/*.service; do
     sed 's,/usr/local/bin/,/usr/bin/,' "$unit" >"$source/units/${unit##*/}"
 done
 cp "$root/router/systemd/gatehouse-router.modules.conf" "$source/units/gatehouse-router.conf"

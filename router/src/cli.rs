@@ -118,7 +118,8 @@ enum Command {
     /// new or existing configuration lacks: a certificate for HOST and for each route without one,
     /// the registry API's certificate, and an operator token. The certificates are signed by a
     /// local CA (authority.crt), which clients must be configured to trust. Existing files are
-    /// kept, except certificates from this command that expire within 30 days.
+    /// kept, except certificates from this command that are due for renewal. The running router or
+    /// its package's timer renews those too.
     Init(init::InitArgs),
     /// Validate a configuration and report all errors
     ///

@@ -2,6 +2,7 @@
 //! authority is asked for anything.
 
 mod certificates;
+pub(super) mod renewal;
 mod starter;
 
 use std::fs::{self, OpenOptions};
@@ -40,6 +41,9 @@ pub(super) struct InitArgs {
     endpoint: Option<SocketAddr>,
     #[command(flatten)]
     config: ConfigArgs,
+    /// Only renew the local CA's certificates that are in the last third of their year
+    #[arg(long, conflicts_with = "host")]
+    renew: bool,
     /// Print the created files as JSON, each with file and note
     #[arg(long)]
     json: bool,
@@ -56,6 +60,15 @@ struct Made {
 pub(super) fn init(args: &InitArgs) -> anyhow::Result<u8> {
     let file = &args.config.config;
     let mut made = Vec::new();
+    if args.renew {
+        renewal::renew(file, SystemTime::now(), &mut made)?;
+        if args.json {
+            output::print(&(serde_json::to_string_pretty(&made)? + "\n"))?;
+        } else if !made.is_empty() {
+            output::print(&told(&made))?;
+        }
+        return Ok(OK);
+    }
     let route = args.host.as_ref().zip(args.endpoint);
     match (route, file.exists()) {
         (Some((host, endpoint)), false) => {
@@ -127,6 +140,7 @@ fn complete(
     mention_left_out(&built);
     let mut authority = LocalAuthority::beside(file, now);
     authority.cover(&built, host, made)?;
+    renewal::renew(file, now, made)?;
     let registry = built.router.registry.as_ref();
     if let Some(api) = registry.and_then(|it| it.api.as_ref()) {
         authority.serve_registry(api, made)?;

@@ -3,7 +3,7 @@
 use clap::Args;
 use daemon::logging::LogFormat;
 
-use super::{ConfigArgs, FAILED, OK};
+use super::{ConfigArgs, FAILED, OK, init};
 use crate::listen::Neighbours;
 use crate::observe::logging;
 use crate::start::{self, UpgradeStage};
@@ -34,6 +34,7 @@ pub(super) fn run(args: &RunArgs) -> anyhow::Result<u8> {
         Some(UpgradeStage::Successor) => start::run_as_successor,
     };
     let logs = logging::start(args.log_format, args.log.as_deref())?;
+    init::renewal::start(&args.config.config);
     let neighbours = match args.take_over {
         true => Neighbours::Predecessor,
         false => Neighbours::None,

@@ -123,6 +123,11 @@ fn an_installed_router_serves_the_first_page() {
     assert!(show("MainPID") != first && show("InvocationID") == invocation);
     shell("test -e /var/log/gatehouse/access.log");
 
+    // The timer runs whenever the router does.
+    shell("systemctl stop gatehouse-router-renew.timer; systemctl restart gatehouse-router");
+    shell("systemctl is-active gatehouse-router-renew.timer");
+    shell("systemctl start gatehouse-router-renew.service");
+
     // A running version without binary upgrades is restarted.
     let drop_in = "/etc/systemd/system/gatehouse-router.service.d/old.conf";
     let old = b"[Service]\nType=simple\nExecStart=\nExecStart=/bin/sleep infinity\n";

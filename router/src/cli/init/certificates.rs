@@ -187,7 +187,7 @@ fn name_for(rule: &HostMatch) -> String {
 }
 
 /// The text of a PEM file, which must be a regular file of a bounded size.
-fn read(file: &Path) -> anyhow::Result<String> {
+pub(super) fn read(file: &Path) -> anyhow::Result<String> {
     let bytes = pem::read_chain(file)
         .map_err(|problem| anyhow::anyhow!("{}: {problem}", file.display()))?;
     String::from_utf8(bytes).with_context(|| format!("cannot read {}", file.display()))

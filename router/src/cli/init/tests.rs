@@ -73,7 +73,10 @@ fn only_what_was_made_here_is_ever_replaced() {
     let (folder, file) = begun("shop.localhost");
     let now = SystemTime::now();
     completed(&file, now);
-    assert_eq!(completed(&file, now + YEAR), ["shop.localhost.crt"]);
+    assert_eq!(
+        completed(&file, now + YEAR),
+        ["shop.localhost.crt", "registry.crt"]
+    );
 
     let chain = folder.path().join("certs/shop.localhost.crt");
     let made = rcgen::generate_simple_self_signed(vec!["other.localhost".to_owned()]).unwrap();
@@ -110,4 +113,34 @@ fn a_name_that_is_announced_gets_a_certificate_when_it_is_asked_for() {
             .join("certs/wildcard.acme.example.org.crt")
             .exists()
     );
+}
+
+#[test]
+fn the_local_cas_certificates_are_renewed_with_their_names_and_keys() {
+    let (folder, file) = begun("shop.localhost");
+    let now = SystemTime::now();
+    completed(&file, now);
+    // This one only has the name of the CA.
+    let (other, other_file) = begun("other.localhost");
+    completed(&other_file, now);
+    for name in ["certs/other.localhost.crt", "certs/other.localhost.key"] {
+        fs::copy(other.path().join(name), folder.path().join(name)).unwrap();
+    }
+    let renewed = |now| {
+        let mut made = Vec::new();
+        renewal::renew(&file, now, &mut made).unwrap();
+        Vec::from_iter(made.into_iter().map(|it| it.note))
+    };
+    assert!(renewed(now + YEAR / 2).is_empty());
+    let notes = renewed(now + YEAR * 3 / 4);
+    assert_eq!(notes.len(), 2, "{notes:?}");
+    assert_eq!(notes[0], "certificate for shop.localhost");
+    assert!(notes[1].ends_with("127.0.0.1, ::1"), "{notes:?}");
+    assert!(renewed(now + YEAR).is_empty());
+    let built = build_once(&file, now + YEAR * 4 / 5).unwrap();
+    assert!(built.refused.is_empty());
+    registry::check::check(built.router.registry.as_ref().unwrap()).unwrap();
+    // The last ones expire with the CA.
+    assert_eq!(renewed(now + YEAR * 19 / 2).len(), 2);
+    assert!(renewed(now + YEAR * 99 / 10).is_empty());
 }
