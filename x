@@ -55,7 +55,7 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
   demo broker     Two tenants order clusters with `gatehouse`. One adds a worker, deletes its cluster and
                   restores it on reimaged hosts; the other reaches nothing of it. Needs root.
 
-  playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial | MASTERS WORKERS [SPARE...]]
+  playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial [SPARE...] | MASTERS WORKERS [SPARE...]]
                   Boot bare hosts (default: 1 master, 2 workers) and a router with a route registry, write
                   cluster.yaml, and open a shell with provisioner and kubectl. Exit the shell to remove everything.
                   SPARE names extra hosts, such as w3. BUNDLE replaces the test bundle, whose add-ons are test

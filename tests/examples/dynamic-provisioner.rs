@@ -2,13 +2,16 @@
 
 linking::capabilities!(
     Oidc,
+    Renewal,
     Platform,
     VolumeSnapshots,
     EgressProxy,
     Generation,
     Unbind,
     Replication,
-    IngressGuard
+    IngressGuard,
+    TcpPorts,
+    BackupCopies
 );
 
 fn main() -> std::process::ExitCode {

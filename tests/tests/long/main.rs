@@ -56,6 +56,7 @@ mod schemathesis;
 mod self_service;
 mod simulation;
 mod single;
+mod standalone_year;
 mod status_page;
 mod storm;
 mod takeover;

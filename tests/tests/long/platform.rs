@@ -126,26 +126,35 @@ mod internal {
     }
 }
 
+/// Runs a session whose clock starts this many days ago, with the functions of `clock.sh`.
+pub(crate) fn run_with_clock(playground: Tool, days: u16, session: &str) {
+    let directory = Folder::new("clock").unwrap();
+    let [library, clock] =
+        ["clock.so", "days"].map(|it| directory.path().join(it).display().to_string());
+    Tool::new("cc")
+        .args([
+            "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", &library, "-xc", "-",
+        ])
+        .input(include_str!("platform/clock.c"))
+        .succeed()
+        .unwrap();
+    std::fs::write(&clock, format!("{days:+04}")).unwrap();
+    run(
+        playground
+            .environment("LD_PRELOAD", &library)
+            .environment("GATEHOUSE_CLOCK", &clock),
+        &[include_str!("platform/clock.sh"), session].concat(),
+    );
+}
+
 mod year {
     use super::*;
 
     #[test]
-    fn it_serves_and_takes_orders_after_400_days_without_an_operator() {
-        let directory = Folder::new("clock").unwrap();
-        let [library, clock] =
-            ["clock.so", "days"].map(|it| directory.path().join(it).display().to_string());
-        Tool::new("cc")
-            .args([
-                "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", &library, "-xc", "-",
-            ])
-            .input(include_str!("platform/clock.c"))
-            .succeed()
-            .unwrap();
-        std::fs::write(&clock, "400").unwrap();
-        run(
-            playground(&["spare"])
-                .environment("LD_PRELOAD", &library)
-                .environment("GATEHOUSE_CLOCK", &clock),
+    fn it_serves_for_400_days_without_an_operator_and_for_400_more_during_a_pause() {
+        run_with_clock(
+            playground(&["spare"]),
+            400,
             include_str!("platform/year.sh"),
         );
     }

@@ -10,7 +10,7 @@ use crate::edge;
 const PLATFORM_HOSTS: [&str; 4] = ["edge-1", "edge-2", "edge-3", "host-1"];
 
 const USAGE: &str = "usage: stage MASTERS WORKERS [SPARE...] | stage bundle";
-const PLAYGROUND_USAGE: &str = "usage: ./x playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial | MASTERS WORKERS [SPARE...]]";
+const PLAYGROUND_USAGE: &str = "usage: ./x playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial [SPARE...] | MASTERS WORKERS [SPARE...]]";
 
 /// Enough to replace every host of the largest cluster.
 const MOST_SPARES: usize = 8;
@@ -86,9 +86,9 @@ impl Arguments {
                 mode: Mode::Platform,
                 ..Layout::parse("1", "0", spares)?
             },
-            ["--tutorial"] => Layout {
+            ["--tutorial", ref spares @ ..] => Layout {
                 mode: Mode::Manual,
-                ..Layout::parse("1", "2", &[])?
+                ..Layout::parse("1", "2", spares)?
             },
             [masters, workers, ref spares @ ..] if !rest.contains(&"--tutorial") => {
                 Layout::parse(masters, workers, spares)?
@@ -143,7 +143,7 @@ impl Layout {
         }
         if self.mode == Mode::Manual {
             let hosts = [edge::NAME, "master-1", "worker-1", "worker-2"];
-            return hosts.map(str::to_owned).into();
+            return [&hosts.map(str::to_owned)[..], &self.spares].concat();
         }
         let masters = (1..=self.masters).map(|number| format!("m{number}"));
         let workers = (1..=self.workers).map(|number| format!("w{number}"));

@@ -1,4 +1,4 @@
-/* A preloaded library that sets the wall clock back by the number of days in a file. Unlike libfaketime, it also reaches Go
+/* A preloaded library that sets the wall clock back by the number of days in a file, which may be negative. Unlike libfaketime, it also reaches Go
  * programs that are linked dynamically, which call the vDSO themselves. It applies where GATEHOUSE_CLOCK names the file, and on
  * a host to the binaries in /opt/gatehouse. */
 #define _GNU_SOURCE
@@ -14,11 +14,11 @@
 static int ask_kernel(clockid_t clock, struct timespec *now) { return syscall(SYS_clock_gettime, clock, now); }
 
 static int (*real_clock)(clockid_t, struct timespec *) = ask_kernel;
-static const volatile char *days = "000";
+static const volatile char *days = "+000";
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
     if (real_clock(clock, now) != 0) return ask_kernel(clock, now);
-    if (clock == CLOCK_REALTIME) now->tv_sec -= 86400L * ((days[0] - '0') * 100 + (days[1] - '0') * 10 + days[2] - '0');
+    if (clock == CLOCK_REALTIME) now->tv_sec -= (days[0] == '-' ? -86400L : 86400L) * ((days[1] - '0') * 100 + (days[2] - '0') * 10 + days[3] - '0');
     return 0;
 }
 
@@ -51,7 +51,7 @@ __attribute__((constructor)) static void start(int count, char **arguments) {
     if (readlink("/proc/self/exe", binary, 15) > 0 && strcmp(binary, "/opt/gatehouse/") == 0) file = "/etc/clock";
     int descriptor = file ? open(file, O_RDONLY) : -1;
     if (descriptor < 0) return;
-    days = mmap(NULL, 3, PROT_READ, MAP_SHARED, descriptor, 0);
+    days = mmap(NULL, 4, PROT_READ, MAP_SHARED, descriptor, 0);
     close(descriptor);
     /* The auxiliary vector follows the environment. */
     char **end = arguments + count + 1;
