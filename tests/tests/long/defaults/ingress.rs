@@ -37,7 +37,7 @@ pub(super) fn a_prefix_matches_whole_segments(installation: &Installation) {
             .parse::<u16>()
             .expect(&response)
     };
-    wait::until_true("the Ingress", || status("/healthz") == 200).unwrap();
+    wait::until_true("the Ingress", || status("/") == 200).unwrap();
     for path in [
         "/cart",
         "/cart/",
