@@ -150,7 +150,10 @@ pub(crate) fn leave_no_trace(tree: &Tree) {
 fn forget(tree: &Tree) -> anyhow::Result<()> {
     let credentials = tree.at(layout::CREDENTIALS)?;
     if credentials.is_dir() {
-        fs::remove_dir_all(credentials)?;
+        for entry in fs::read_dir(&credentials)? {
+            fs::remove_file(entry?.path())?;
+        }
+        fs::remove_dir(credentials)?;
     }
     tree::remove_file(&tree.at(&receipt::path())?)?;
     files::remove_folder(tree, layout::STATE);
