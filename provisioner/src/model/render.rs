@@ -32,7 +32,7 @@ pub mod registrar;
 pub(crate) mod renewal;
 pub mod reserved;
 mod scheduler;
-mod ssh_server;
+pub(crate) mod ssh_server;
 mod storage;
 mod unit;
 pub mod volumes;

@@ -379,6 +379,22 @@ impl Planner<'_> {
         let has_new_routers = platform.record.routers != platform.router_addresses();
         let has_new_brokers = !platform.record.brokers.is_empty()
             && platform.record.brokers != platform.broker_addresses();
+        // The first apply with a bundle that knows the brokers' addresses upgrades an earlier release.
+        let is_upgrade = !platform.record.routers.is_empty()
+            && platform.record.brokers.is_empty()
+            && platform.source.has_broker_addresses;
+        if is_upgrade && platform.source.spec.pool.is_some() {
+            let (what, reason) = (
+                "switch off SSH passwords on the pool's hosts",
+                "a neighbour could guess one",
+            );
+            self.step(
+                Phase::Clusters,
+                what,
+                reason,
+                Change::DisablePasswords(pool::logins(&platform.source.spec)),
+            );
+        }
         if has_new_routers || has_new_brokers || rotation.ca_serial != rotation.clusters_ca_serial {
             let change = Change::RollOut {
                 skip: self.part.run.skip.clone(),

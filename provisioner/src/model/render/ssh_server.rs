@@ -9,6 +9,9 @@ use super::{Context, empty, text};
 
 /// sshd takes the first value of each setting, and cloud-init's file starts with 50.
 pub(crate) const SSHD_CONFIG: &str = "/etc/ssh/sshd_config.d/10-gatehouse.conf";
+pub(crate) const KEYS_ONLY: &str = "PasswordAuthentication no\nKbdInteractiveAuthentication no\n";
+/// Open connections stay. With socket activation no server may be running, and the next one reads the file.
+pub(crate) const RELOAD: &str = "! systemctl --quiet is-active ssh || systemctl reload ssh";
 
 /// What a host reports of its SSH server.
 #[derive(Clone, Debug, Default)]
@@ -23,20 +26,8 @@ pub struct SshServer<'a> {
 
 pub(super) fn component(context: &Context<'_>) -> Option<Component> {
     (context.stack.has_safe_defaults && !context.ssh.has_own_methods).then(|| Component {
-        files: vec![text(
-            SSHD_CONFIG,
-            "PasswordAuthentication no\nKbdInteractiveAuthentication no\n",
-        )],
-        // Open connections stay. With socket activation no server may be running, and the next one reads the file.
-        commands: vec![
-            [
-                "sh",
-                "-c",
-                "! systemctl --quiet is-active ssh || systemctl reload ssh",
-            ]
-            .map(str::to_owned)
-            .into(),
-        ],
+        files: vec![text(SSHD_CONFIG, KEYS_ONLY)],
+        commands: vec![["sh", "-c", RELOAD].map(str::to_owned).into()],
         ..empty("ssh-server")
     })
 }

@@ -59,6 +59,7 @@ pub(crate) fn run(
         ),
         Change::AcceptStore => broker::accept_store(site, host),
         Change::RotateClientCa(registries) => revocation::rotate_client_ca(site, host, registries),
+        Change::DisablePasswords(logins) => pool::disable_passwords(site, host, logins),
         Change::AskHosts(logins) => pool::ask_hosts(site, host, logins),
         Change::RestoreRegistry => {
             let create = ["install", "-dm700", "-ogatehouse", "-ggatehouse", STATE];

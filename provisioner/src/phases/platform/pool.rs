@@ -17,6 +17,7 @@ use crate::host::site::{Site, all};
 use crate::model::plan::View;
 use crate::model::render::platform::Record;
 use crate::model::render::platform::broker::ssh_keys;
+use crate::model::render::ssh_server::{KEYS_ONLY, RELOAD, SSHD_CONFIG};
 use crate::model::untrusted;
 
 /// Ends the line of each key that a broker has in `authorized_keys`.
@@ -197,6 +198,27 @@ pub(super) fn regain(
     {
         site.environment.notice(&format!(
             "warning: {name} has the broker's key now, but the broker still cannot log in: check `firewall.ssh_from` and `pool.ssh`"
+        ));
+    }
+    Ok(())
+}
+
+/// A host that fails is only reported. It gets the same setting when it joins a cluster, or with its cluster's upgrade.
+pub(super) fn disable_passwords(
+    site: &Site<'_>,
+    broker: &str,
+    logins: &BTreeMap<String, Login>,
+) -> Result<()> {
+    let script = format!(
+        "set -e; root=; [ \"$(id -u)\" = 0 ] || root='sudo -n'
+        $root /usr/sbin/sshd -T | grep -qx 'authenticationmethods any' || exit 0
+        printf %s '{KEYS_ONLY}' | $root install -D --mode=644 /dev/stdin {SSHD_CONFIG}
+        $root sh -c '{RELOAD}'"
+    );
+    let done = run_on_hosts(site, broker, logins, script)?;
+    for name in logins.keys().filter(|it| !done.contains_key(*it)) {
+        site.environment.notice(&format!(
+            "warning: the broker cannot configure SSH on {name}, which may accept passwords until a cluster's next apply"
         ));
     }
     Ok(())

@@ -252,6 +252,7 @@ impl World {
                     "a running broker's data is replaced"
                 );
             }
+            PlatformChange::DisablePasswords(_) => {}
             _ => panic!("the simulation lacks {change:?}"),
         }
     }
