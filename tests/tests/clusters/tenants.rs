@@ -26,7 +26,7 @@ fn tenant(site: &Site, name: &'static str, host: &str) -> Person {
     site.open_shop(name, &[host]).unwrap()
 }
 
-/// What `nodeguard verify` says from there with the files of a tenant's node, and how many ports besides SSH let it in.
+/// What `nodeguard verify` says from there with the files of a tenant's node, and how many ports let it in.
 fn verified(site: &Site, host: &str, from: &Namespace) -> (Option<i32>, usize) {
     let copy = site.home.join(host);
     fs::create_dir_all(copy.join("peers.d")).unwrap();
@@ -45,7 +45,7 @@ fn verified(site: &Site, host: &str, from: &Namespace) -> (Option<i32>, usize) {
     let trials = found["trials"].as_array().unwrap();
     // The isolated ports, four unlisted ones, and SSH.
     assert_eq!(trials.len(), 16, "{found:#}");
-    let is_open = |it: &&Value| it["found"] != "silence" && it["name"] != "ssh";
+    let is_open = |it: &&Value| it["found"] != "silence";
     (output.status.code(), trials.iter().filter(is_open).count())
 }
 
@@ -66,35 +66,44 @@ fn a_tenant_reaches_nothing_of_another_one() {
     let space = |host: &str| site.host(host).host().namespace.clone();
     let router = &site.fleet.routers[0].host.namespace;
     for (host, other) in [("m1", "m2"), ("m2", "m1")] {
-        assert_eq!(verified(&site, host, router), (Some(0), 2), "the router");
+        assert_eq!(verified(&site, host, router), (Some(0), 3), "the router");
         assert_eq!(
             verified(&site, host, &space(host)),
-            (Some(0), 15),
+            (Some(0), 16),
             "{host} itself"
         );
+        // Not even SSH responds, so the command cannot tell these hosts from ones that are off. Their replies to ARP can.
         assert_eq!(
             verified(&site, host, &space(other)),
-            (Some(0), 0),
+            (Some(3), 0),
             "{other} to {host}"
         );
         let stranger = &site.stranger.namespace;
         assert_eq!(
             verified(&site, host, stranger),
-            (Some(0), 0),
+            (Some(3), 0),
             "a stranger to {host}"
         );
+        let address = site.host(host).host().v4.to_string();
+        for from in [&space(other), stranger] {
+            let neighbour = Tool::new("ip").args(["neighbour", "show", &address]);
+            let neighbour = neighbour.namespace(Some(from)).succeed().unwrap();
+            assert!(neighbour.contains("lladdr"), "{neighbour}");
+        }
     }
 
     for (person, other, there) in [(&acme, &globex, "m2"), (&globex, &acme, "m1")] {
-        // SSH is nobody's but the host's own: it shows that there is a way.
-        let address = site.host(there).host().v4;
+        // The router's port shows that the pod reaches the hosts' network.
+        let (address, router) = (site.host(there).host().v4, site.fleet.routers[0].https());
         let knock = format!(
-            "for port in 2379 2380 8443 10250 10251 10252 10256 10257 10259 31380 31390; do \
+            "for port in 22 2379 2380 8443 10250 10251 10252 10256 10257 10259 31380 31390; do \
              nc -w 1 {address} $port </dev/null >/dev/null 2>&1 && echo $port; done; \
-             nc -w 2 {address} 22 </dev/null | head -c 4"
+             nc -w 2 {} {} </dev/null >/dev/null && echo router",
+            router.ip(),
+            router.port()
         );
         let found = person.kubectl(&["exec", "deploy/shop", "--", "sh", "-c", &knock]);
-        assert_eq!(found.unwrap().trim(), "SSH-", "from a pod to {there}");
+        assert_eq!(found.unwrap().trim(), "router", "from a pod to {there}");
 
         let own = [
             "config",

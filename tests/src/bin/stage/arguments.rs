@@ -190,7 +190,7 @@ mod tests {
         for (line, said) in [
             ("playground 1", "usage"),
             ("playground --bundle", "usage"),
-            ("playground --tutorial 1 2", "usage"),
+            ("playground --tutorial 1 2", "spare host \"1\""),
             ("playground 0 1", "MASTERS is \"0\""),
             ("playground 1 six", "WORKERS is \"six\""),
             ("playground 3 0", "without workers"),
