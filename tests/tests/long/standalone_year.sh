@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2034,SC2154 # functions.sh and clock.sh share the variables
+# shellcheck shell=sh disable=SC2029,SC2034,SC2087,SC2154 # functions.sh and clock.sh share the variables, which expand on this side of ssh
 # The manual setup with three masters and Linkerd. The clock runs from 360 days ago until 40 days ahead, and meanwhile nothing here
 # changes a host.
 
@@ -18,7 +18,8 @@ END
 ssh edge "router init '*.$zone' --config /etc/gatehouse/router.yaml && systemctl daemon-reload && systemctl enable --now gatehouse-router"
 scp edge:/etc/gatehouse/authority.crt ca.crt
 scp edge:/etc/gatehouse/me.token operator.token
-export GATEHOUSE_REGISTRY="https://$(address edge):8444" GATEHOUSE_CA=ca.crt GATEHOUSE_TOKEN_FILE=operator.token CURL_CA_BUNDLE=ca.crt
+GATEHOUSE_REGISTRY=https://$(address edge):8444
+export GATEHOUSE_REGISTRY GATEHOUSE_CA=ca.crt GATEHOUSE_TOKEN_FILE=operator.token CURL_CA_BUNDLE=ca.crt
 ln -sf "$PWD/dynamic/router" .bin
 dns edge
 

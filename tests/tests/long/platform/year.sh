@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2034 # functions.sh and clock.sh read the variables
+# shellcheck shell=sh disable=SC2034,SC2154 # functions.sh and clock.sh share the variables
 # The clock starts 400 days ago. The fleet is paused today, and the clock then runs for another 400 days.
 
 EDGE='edge-1 edge-2 edge-3' POOL='host-1 spare'
