@@ -29,12 +29,16 @@ fetch_kubernetes() {
     esac
 }
 
+fetch_helm() {
+    conda_forge "$cache/helm-4.2.0" 1 bin \
+        linux-64/kubernetes-helm-4.2.0-h519d9b9_0.conda:3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b
+}
+
 # Traefik and helm, and the Gateway API's CRDs from its Go module.
 fetch_gateway() (
     conda_forge "$cache/traefik-3.7.1" 1 bin \
         linux-64/traefik-3.7.1-h1266ff2_0.conda:3b807f754028a8c3df7e3f3abc88c441b33dc6d85601ec14faaca91b106a448a || exit
-    conda_forge "$cache/helm-4.2.0" 1 bin \
-        linux-64/kubernetes-helm-4.2.0-h519d9b9_0.conda:3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b || exit
+    fetch_helm || exit
     mkdir -p "$cache/gateway-api-1.5.1" && cd "$cache/gateway-api-1.5.1" || exit
     [ ! -f standard-install.yaml ] || exit 0
     address=https://proxy.golang.org/sigs.k8s.io/gateway-api/@v/v1.5.1.zip

@@ -44,7 +44,7 @@ only_download() {
 packages_for() {
     for need; do
         case $need in
-            nextest | axe | seaweedfs | gateway | kubernetes*) echo "$NEEDS_CONDA" ;;
+            nextest | axe | seaweedfs | gateway | helm | kubernetes*) echo "$NEEDS_CONDA" ;;
             glewlwyd) echo 'sqlite3:sqlite3 libcbor0.8:/usr/lib/*/libcbor.so.0.8 libconfig9:/usr/lib/*/libconfig.so.9' \
                 'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
             keycloak) echo 'curl:curl openjdk-17-jre-headless:java' ;;
@@ -87,6 +87,7 @@ download() {
             keycloak) fetch_keycloak ;;
             benches) unpack_peers_once ;;
             gateway) fetch_gateway ;;
+            helm) fetch_helm ;;
             kubernetes*) fetch_kubernetes "$need" ;;
             schemathesis | checkov | lexicon) python_tool "$need" ;;
         esac || return

@@ -1,9 +1,12 @@
-//! A platform from the file of `platform init`, on which two accounts each order a cluster. What the defaults prevent must fail, and
-//! ordinary applications must work. Needs root.
+//! A platform from the file of `platform init`, with an ordered cluster and a neighbouring host. What the defaults prevent must fail,
+//! and ordinary applications must work. Needs root.
 
+mod access;
 mod ingress;
 mod pods;
+mod router;
 mod ssh;
+mod upkeep;
 
 use anyhow::Result;
 use harness::checks::Checks;
@@ -88,6 +91,16 @@ impl Installation {
         checks.run(|| day::pods::a_new_pod_has_a_seccomp_profile(&self.owner).unwrap());
         checks
             .run(|| day::pods::a_pod_cannot_take_the_address_of_another(&self.owner, self.host()));
+        checks.run(|| upkeep::updates_and_renewals_are_scheduled(self));
+        checks.run(|| ingress::only_a_router_gets_in(self));
+        checks.run(|| ingress::a_prefix_matches_whole_segments(self));
+        checks.run(|| router::a_cookie_stays_with_its_host(self));
+        checks.run(|| router::a_command_reaches_only_one_endpoint(self));
+        checks.run(|| access::a_member_works_in_one_namespace(self));
+        checks.run(|| access::a_viewer_reads_no_query(self));
+        checks.run(|| access::a_revocation_ends_kubectl_and_credentials(self));
+        checks.run(|| access::a_restore_revives_no_credential(self));
+        checks.run(|| pods::a_meshed_chart_runs_as_baseline(self));
         checks.run(|| {
             let owner = &self.owner;
             self.database
@@ -111,9 +124,8 @@ mod installed {
         let mut installation = Installation::install(boot("defaults", &bundle)).unwrap();
         let mut checks = Checks::default();
         installation.check(&mut checks);
-        checks.run(|| ingress::a_prefix_matches_whole_segments(&installation));
-        checks.run(|| pods::a_meshed_namespace_stays_baseline(&mut installation));
         ssh::a_restore_on_a_new_address_takes_the_cluster_over(&mut installation);
+        access::an_account_orders_only_for_itself(&installation);
     }
 }
 
@@ -151,5 +163,6 @@ mod upgraded {
             .succeed(&["systemctl", "restart", "kubelet"])
             .unwrap();
         installation.check(&mut checks);
+        access::an_account_orders_only_for_itself(&installation);
     }
 }

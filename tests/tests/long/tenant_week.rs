@@ -1,8 +1,5 @@
 //! A pipeline with only an API token runs a real cluster, and finds the causes of its own mistakes. Needs root.
 
-use std::thread;
-use std::time::Duration;
-
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::{deployment, ingress, stateful, web};
@@ -49,7 +46,6 @@ fn a_pipeline_runs_a_cluster_and_finds_the_causes_of_its_mistakes() {
 
     let mut checks = Checks::default();
     checks.run(|| names_without_ssh(&platform, &pipeline));
-    checks.run(|| narrow_rights_end_with_their_token(&platform, &pipeline));
     checks.run(|| workloads_and_volumes(&pipeline, &app));
     checks.run(|| access_log(&platform, &pipeline, &app));
     checks.run(|| rotation(&platform, &pipeline));
@@ -182,38 +178,6 @@ fn names_without_ssh(platform: &Platform, pipeline: &Person) {
         pipeline,
         "kubectl delete clusterrolebinding gatehouse:admins; kubectl get secrets",
     );
-}
-
-fn narrow_rights_end_with_their_token(platform: &Platform, pipeline: &Person) {
-    let user = pipeline.at_new_home("owner-home").unwrap();
-    let account = platform.tenant("acme");
-    account.log_in(&user, platform.router_address()).unwrap();
-    let script = r#"
-        gatehouse use shop
-        kubectl create namespace web
-        kubectl create rolebinding web -n web --clusterrole edit --user gatehouse:token:web
-        gatehouse api-token create web --role member >web
-        gatehouse api-token create leaked --role admin >leaked
-        other() { XDG_CONFIG_HOME=$PWD/other XDG_CACHE_HOME=$PWD/other-cache "$@"; }
-        other gatehouse login broker.k8s.example.org --ca ca.pem --token-stdin <web
-        other kubectl create configmap own -n web
-        other kubectl get configmaps -n default 2>&1 | grep Forbidden
-        other gatehouse logs shop 2>&1 | grep 'a member of'
-        other gatehouse show shop
-        other gatehouse login --token-stdin <leaked
-        other gatehouse credential create shop back-door --output back-door
-        other gatehouse token shop | sed -n 's/.*"token": *"\([^"]*\)".*/\1/p' >stolen
-        kubectl --kubeconfig back-door get secrets
-        kubectl --kubeconfig back-door --token "$(cat stolen)" auth whoami | grep token:leaked
-        gatehouse api-token revoke leaked --yes 2>&1 | grep shop/back-door
-    "#;
-    run(&user, script);
-    thread::sleep(Duration::from_secs(58));
-    let script = r#"
-        kubectl --kubeconfig back-door get secrets 2>&1 | grep -E 'Unauthorized|must be logged in'
-        kubectl --kubeconfig back-door --token "$(cat stolen)" get secrets 2>&1 | grep -E 'Unauthorized|must be logged in'
-    "#;
-    run(&user, script);
 }
 
 fn workloads_and_volumes(user: &Person, app: &str) {

@@ -1,10 +1,27 @@
-//! Which Service an Ingress's paths lead to.
+//! Whom the ingress controller admits, and which Service an Ingress's paths lead to.
 
-use harness::cluster::provisioned::ZONE;
+use harness::cluster::provisioned::{ZONE, shop};
 use harness::cluster::wait;
 use serde_json::json;
 
 use super::Installation;
+
+/// The edge host passes the node guard, but curl lacks the router's certificate. The cluster's health check asks the same.
+pub(super) fn only_a_router_gets_in(installation: &Installation) {
+    let Installation {
+        platform, cluster, ..
+    } = installation;
+    let worker = installation.host().host().v4;
+    let request = format!(
+        "curl -sk -o /dev/null -w '%{{http_code}} %{{time_connect}}' --connect-to ::{worker}:31390 https://shop-apps-{cluster}.{ZONE}/ || :"
+    );
+    let result = platform.on_edge(&request).unwrap();
+    let (status, connected_after) = result.split_once(' ').unwrap();
+    assert!(connected_after.parse::<f64>().unwrap() > 0.0, "{result}");
+    assert!(!status.starts_with(['2', '3']), "{result}");
+    let response = installation.owner.get(&shop(cluster)).unwrap();
+    assert!(response.ends_with(" 200"), "{response}");
+}
 
 /// The cases of the Ingress API's documentation. The Service `nobody` has no pods, so its paths get a 5xx, and the shop's get less.
 pub(super) fn a_prefix_matches_whole_segments(installation: &Installation) {

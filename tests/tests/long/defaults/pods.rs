@@ -1,7 +1,7 @@
 //! Workloads that need more than the default Pod Security level allows.
 
-use harness::cluster::provisioned::{objects, shop};
-use harness::cluster::wait;
+use harness::cluster::provisioned::{Person, ZONE, objects};
+use harness::cluster::{parts, wait};
 use serde_json::json;
 
 use super::Installation;
@@ -9,7 +9,7 @@ use crate::day::pods::{LABEL, assert_baseline, dry_run, pod};
 use crate::kubectl;
 
 /// With Linkerd, an admission policy takes the place of Pod Security admission.
-pub(super) fn a_meshed_namespace_stays_baseline(installation: &mut Installation) {
+pub(super) fn a_meshed_chart_runs_as_baseline(installation: &mut Installation) {
     let Installation {
         platform,
         owner,
@@ -33,17 +33,36 @@ pub(super) fn a_meshed_namespace_stays_baseline(installation: &mut Installation)
         kubectl(owner, containers).is_ok_and(|it| it == "linkerd-init")
     })
     .unwrap();
-    kubectl(owner, "rollout restart deploy/shop").unwrap();
-    owner.wait_for_rollout(&["deploy/shop"]).unwrap();
-    wait::until_true("the shop", || {
-        owner
-            .get(&shop(cluster))
-            .is_ok_and(|it| it.ends_with(" 200"))
-    })
-    .unwrap();
+    install_chart(owner, &format!("blog-apps-{cluster}.{ZONE}"));
+    let containers = "get pods -l=app.kubernetes.io/name=blog -o=jsonpath={..name}";
+    let containers = kubectl(owner, containers).unwrap();
+    assert!(containers.contains("linkerd-proxy"), "{containers}");
     assert_baseline(|pod| dry_run(owner, "--namespace=default", pod));
     let error = kubectl(owner, "debug db-0 --image=a --profile=sysadmin").unwrap_err();
     assert!(error.to_string().contains("baseline"), "{error}");
+}
+
+/// Installs helm's own starter chart, and waits until it serves this host name.
+fn install_chart(owner: &Person, host: &str) {
+    let helm = parts::downloaded("helm-4.2.0/helm").unwrap();
+    let install = format!(
+        "install blog ./blog --wait --set=image.repository=gatehouse.test/web --set-string=image.tag=1 --set=ingress.enabled=true \
+         --set=ingress.hosts[0].host={host},ingress.hosts[0].paths[0].path=/,ingress.hosts[0].paths[0].pathType=Prefix"
+    );
+    for line in ["create blog", &install] {
+        let output = owner.run(&helm, &Vec::from_iter(line.split(' ')), "");
+        let output = output.unwrap();
+        assert!(
+            output.status.success() && !output.stderr.contains("Warning"),
+            "{}",
+            output.stderr
+        );
+    }
+    wait::until_true("the chart's page", || {
+        let page = owner.get(&format!("https://{host}/"));
+        page.is_ok_and(|it| it.starts_with("blog-") && it.ends_with(" 200"))
+    })
+    .unwrap();
 }
 
 /// A node exporter that runs, and a job that does not.
