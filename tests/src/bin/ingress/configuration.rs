@@ -84,6 +84,7 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
     };
     let mut with_tls = BTreeSet::new();
     let mut hosts: BTreeMap<String, Locations> = BTreeMap::new();
+    let mut exact = BTreeSet::new();
     let mut upstreams = BTreeMap::new();
     let mut closed = String::new();
     for (ingress, rejection) in verdicts::of(flags, &cluster.ingresses) {
@@ -123,7 +124,12 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
                 );
                 let locations = hosts.entry(host.to_owned()).or_default();
                 for location in locations_of(path, template) {
-                    // The oldest Ingress has it.
+                    // An `Exact` path wins over a prefix. Otherwise the oldest Ingress has it.
+                    if path["pathType"] == "Exact"
+                        && exact.insert((host.to_owned(), location.clone()))
+                    {
+                        locations.remove(&location);
+                    }
                     locations.entry(location).or_insert_with(|| Location {
                         upstream: upstream.clone(),
                         directives: template

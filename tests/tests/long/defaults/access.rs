@@ -110,7 +110,7 @@ pub(super) fn a_restore_revives_no_credential(installation: &Installation) {
         platform.run_on_cluster("acme", &command).unwrap()
     };
     for name in ["kept", "revoked"] {
-        let kubeconfig = provision(&format!("credentials create {name}"));
+        let kubeconfig = provision(&format!("credentials create {name} --expires 1d"));
         std::fs::write(user.home().join(name), kubeconfig).unwrap();
         run(&user, &format!("kubectl --kubeconfig {name} get pods"));
     }
