@@ -6,7 +6,10 @@
 //! Small pieces share one turn, however far apart they come, so an event stream does not wait a round for each event.
 //!
 //! The most urgent streams go first. Among those, incremental streams take turns, and the others give theirs to the one that
-//! was requested first. No stream starves: those that are overdue get a fixed share of the turns.
+//! was requested first. A download counts as least urgent, because browsers request a clicked link as urgently as a page.
+//!
+//! No stream starves: a fixed share of the turns goes to whichever has waited longest. So among `n` streams, none waits for more
+//! than `n` times [`WAITING_SHARE`] turns.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -20,9 +23,13 @@ use crate::wire::priority::Priority;
 const OPENING_BYTES: usize = 2 << 10;
 /// A turn lasts until the stream has sent this much. A larger piece is not split for it.
 const TURN_BYTES: usize = 8 << 10;
+/// A larger response is a download. Hardly any page needs a script or an image of this size.
+const DOWNLOAD_BYTES: u64 = 4 << 20;
+/// The stream that has waited longest gets one of this many turns.
+const WAITING_SHARE: u8 = 8;
 /// A stream that has waited this long is overdue. Its endpoint would give up on a reader that takes nothing.
 const OVERDUE_AFTER: Duration = Duration::from_secs(5);
-/// Overdue streams get one of this many turns.
+/// The share while that stream is overdue.
 const OVERDUE_SHARE: u8 = 4;
 
 /// The waiting streams of one connection.
@@ -30,7 +37,7 @@ const OVERDUE_SHARE: u8 = 4;
 pub(crate) struct Scheduler {
     /// In the order of their turns, among streams of equal urgency.
     waiting: RefCell<VecDeque<Weak<Waiter>>>,
-    turns_since_overdue: Cell<u8>,
+    turns_since_share: Cell<u8>,
     connection: RefCell<Option<Waker>>,
 }
 
@@ -38,6 +45,7 @@ pub(crate) struct Scheduler {
 pub(crate) struct Ticket {
     stream_id: u64,
     priority: Priority,
+    sent_bytes: u64,
     /// What it may send without another turn.
     allowance_bytes: usize,
     /// It was just granted a turn, which starts with its next piece.
@@ -59,6 +67,7 @@ impl Ticket {
         Self {
             stream_id,
             priority,
+            sent_bytes: 0,
             allowance_bytes: OPENING_BYTES,
             is_granted: false,
             waiter: None,
@@ -72,6 +81,17 @@ impl Ticket {
         scheduler: &Scheduler,
         has_room: bool,
         cx: &Context<'_>,
+    ) -> Poll<usize> {
+        self.poll_turn_at(scheduler, has_room, cx, Instant::now)
+    }
+
+    #[inline]
+    fn poll_turn_at(
+        &mut self,
+        scheduler: &Scheduler,
+        has_room: bool,
+        cx: &Context<'_>,
+        now: impl FnOnce() -> Instant,
     ) -> Poll<usize> {
         self.is_granted = false;
         if let Some(waiter) = &self.waiter {
@@ -92,7 +112,7 @@ impl Ticket {
         let waiter = self.waiter.insert(Rc::new(Waiter {
             stream_id: self.stream_id,
             priority: self.priority,
-            since: Instant::now(),
+            since: now(),
             waker: RefCell::new(Some(cx.waker().clone())),
         }));
         scheduler.enqueue(waiter);
@@ -106,6 +126,20 @@ impl Ticket {
             self.allowance_bytes = TURN_BYTES;
         }
         self.allowance_bytes = self.allowance_bytes.saturating_sub(bytes);
+        self.sent_bytes += bytes as u64;
+        self.expect_length(self.sent_bytes);
+    }
+
+    /// Notes that the response's body has at least this many bytes.
+    #[inline]
+    pub(crate) fn expect_length(&mut self, bytes: u64) {
+        if bytes > DOWNLOAD_BYTES {
+            self.priority = Priority::DOWNLOAD;
+        }
+    }
+
+    pub(crate) fn urgency(&self) -> u8 {
+        self.priority.urgency
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
@@ -141,13 +175,19 @@ impl Scheduler {
     fn grant_at(&self, now: Instant) {
         let mut waiting = self.waiting.borrow_mut();
         waiting.retain(|it| it.strong_count() > 0);
-        self.turns_since_overdue.update(|it| it.saturating_add(1));
+        self.turns_since_share.update(|it| it.saturating_add(1));
         let waiters = || waiting.iter().filter_map(Weak::upgrade).enumerate();
-        let overdue = waiters().min_by_key(|(_, it)| it.since).filter(|(_, it)| {
-            self.turns_since_overdue.get() >= OVERDUE_SHARE && now >= it.since + OVERDUE_AFTER
+        let oldest = waiters().min_by_key(|(_, it)| it.since).filter(|(_, it)| {
+            let is_overdue = now >= it.since + OVERDUE_AFTER;
+            self.turns_since_share.get()
+                >= if is_overdue {
+                    OVERDUE_SHARE
+                } else {
+                    WAITING_SHARE
+                }
         });
-        let (place, chosen_place, chosen) = if let Some((place, oldest)) = overdue {
-            self.turns_since_overdue.set(0);
+        let (place, chosen_place, chosen) = if let Some((place, oldest)) = oldest {
+            self.turns_since_share.set(0);
             (place, place, oldest)
         } else if let Some((place, next)) = waiters().min_by_key(|(_, it)| it.priority.urgency) {
             let in_sequence = waiters()
@@ -174,33 +214,37 @@ mod tests {
 
     use super::*;
 
-    /// The streams that get the next turns, if each always has more to send. `waited` has passed since they began to wait.
-    fn turns(priorities: &[Priority], count: usize, waited: Duration) -> Vec<usize> {
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    fn tickets(priorities: &[Priority]) -> Vec<Ticket> {
+        Vec::from_iter((0..).zip(priorities).map(|(id, it)| Ticket::new(id, *it)))
+    }
+
+    /// The streams that get the next turns, if each always has more to send, and each turn takes `turn_time` on the line.
+    fn turns(mut tickets: Vec<Ticket>, count: usize, turn_time: Duration) -> Vec<usize> {
         let scheduler = Scheduler::default();
         let cx = Context::from_waker(Waker::noop());
-        let mut tickets =
-            Vec::from_iter((0..).zip(priorities).map(|(id, it)| Ticket::new(id, *it)));
+        let mut now = Instant::now();
+        let poll = |ticket: &mut Ticket, now| ticket.poll_turn_at(&scheduler, false, &cx, || now);
         for ticket in &mut tickets {
-            assert_eq!(
-                ticket.poll_turn(&scheduler, false, &cx),
-                Poll::Ready(OPENING_BYTES)
-            );
+            assert_eq!(poll(ticket, now), Poll::Ready(OPENING_BYTES));
             ticket.count(OPENING_BYTES);
-            assert!(ticket.poll_turn(&scheduler, false, &cx).is_pending());
+            assert!(poll(ticket, now).is_pending());
         }
-        let now = Instant::now() + waited;
         let mut next_turn = || {
+            now += turn_time;
             scheduler.grant_at(now);
-            let has_turn = |it: &mut Ticket| it.poll_turn(&scheduler, false, &cx).is_ready();
+            let has_turn = |it: &mut Ticket| poll(it, now).is_ready();
             let stream = tickets.iter_mut().position(has_turn).unwrap();
-            assert!(
-                tickets[stream]
-                    .poll_turn(&scheduler, false, &cx)
-                    .is_pending()
-            );
+            tickets[stream].count(TURN_BYTES);
+            assert!(poll(&mut tickets[stream], now).is_pending());
             stream
         };
         (0..count).map(|_| next_turn()).collect()
+    }
+
+    fn turns_of(stream: usize, order: &[usize]) -> usize {
+        order.iter().filter(|it| **it == stream).count()
     }
 
     fn of(headers: &[&str]) -> Vec<Priority> {
@@ -212,11 +256,33 @@ mod tests {
 
     #[test]
     fn urgency_comes_first_and_then_incremental_streams_take_turns() {
-        let order = |headers| turns(&of(headers), 4, Duration::ZERO);
+        let order = |headers| turns(tickets(&of(headers)), 4, MILLISECOND);
         assert_eq!(order(&["u=5, i", "u=0", "u=5, i"]), [1, 1, 1, 1]);
         assert_eq!(order(&["u=2, i", "u=4", "u=2, i"]), [0, 2, 0, 2]);
         assert_eq!(order(&["u=2", "u=2", "u=2"]), [0, 0, 0, 0]);
         assert_eq!(order(&["u=2", "u=2", "u=2, i"]), [0, 0, 2, 0]);
+    }
+
+    #[test]
+    fn a_download_yields_once_its_length_or_its_progress_shows_what_it_is() {
+        let link_and_call = || tickets(&of(&["u=0, i", "u=1, i"]));
+        let mut announced = link_and_call();
+        announced[0].expect_length(DOWNLOAD_BYTES + 1);
+        assert_eq!(turns_of(1, &turns(announced, 80, MILLISECOND)), 70);
+
+        let order = turns(link_and_call(), 720, MILLISECOND);
+        assert_eq!(turns_of(1, &order[..80]), 10);
+        assert_eq!(turns_of(1, &order[640..]), 70);
+    }
+
+    #[test]
+    fn downloads_share_the_line_equally() {
+        let mut downloads = tickets(&of(&["u=0", "u=0", "u=4, i"]));
+        for download in &mut downloads {
+            download.expect_length(u64::MAX);
+        }
+        let order = turns(downloads, 90, MILLISECOND);
+        assert_eq!([0, 1, 2].map(|it| turns_of(it, &order)), [30; 3]);
     }
 
     #[test]
@@ -256,16 +322,19 @@ mod tests {
         }
 
         #[test]
-        fn no_stream_starves_and_the_most_urgent_keep_their_share(
+        fn every_waiting_stream_gets_its_share_and_the_most_urgent_keep_theirs(
             streams in prop::collection::vec((0..8u8, any::<bool>()), 1..20),
+            turn_milliseconds in 1..1000u32,
         ) {
             let priorities = Vec::from_iter(streams.into_iter().map(|(urgency, is_incremental)| Priority { urgency, is_incremental }));
-            let count = usize::from(OVERDUE_SHARE) * priorities.len();
-            let order = turns(&priorities, count, OVERDUE_AFTER);
-            prop_assert!((0..priorities.len()).all(|stream| order.contains(&stream)), "{order:?}");
+            let round = usize::from(WAITING_SHARE) * priorities.len();
+            let order = turns(tickets(&priorities), 3 * round, turn_milliseconds * MILLISECOND);
+            for window in order.windows(round) {
+                prop_assert!((0..priorities.len()).all(|stream| window.contains(&stream)), "{order:?}");
+            }
             let most_urgent = priorities.iter().map(|it| it.urgency).min();
             let urgent_turns = order.iter().filter(|it| Some(priorities[**it].urgency) == most_urgent).count();
-            prop_assert!(urgent_turns >= count - priorities.len());
+            prop_assert!(urgent_turns >= order.len() - order.len() / usize::from(OVERDUE_SHARE));
         }
     }
 }

@@ -248,6 +248,15 @@ impl Head<'_> {
         }
     }
 
+    /// The length that it announces for the body, or zero.
+    #[inline]
+    pub(super) fn announced_bytes(self) -> u64 {
+        match self.framing() {
+            ResponseFraming::Length(bytes) => bytes,
+            _ => 0,
+        }
+    }
+
     pub(super) fn framing(self) -> ResponseFraming {
         match self {
             Self::Http1(head) => head.framing,

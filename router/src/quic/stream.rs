@@ -21,8 +21,8 @@ pub(crate) struct Stream {
     unwritten: Bytes,
     held: usize,
     ticket: Ticket,
-    /// `None` for the control stream, and for a request that could not be read.
-    urgency: Option<u8>,
+    /// False for the control stream, and for a request that could not be read.
+    has_priority: bool,
     /// Whether the end or a reset was sent.
     is_finished: bool,
 }
@@ -50,7 +50,7 @@ impl Stream {
             unwritten: Bytes::new(),
             held: 0,
             ticket: Ticket::new(id.into(), Priority::UNSTATED),
-            urgency: None,
+            has_priority: false,
             is_finished: id.dir() == Dir::Uni && id.initiator() == Side::Client,
         }
     }
@@ -98,7 +98,12 @@ impl Stream {
     /// Orders its output among that of the other streams: before it enters the send buffer, and within it.
     pub(crate) fn set_priority(&mut self, priority: Priority) {
         self.ticket = Ticket::new(self.id.into(), priority);
-        self.urgency = Some(priority.urgency);
+        self.has_priority = true;
+    }
+
+    /// Notes the length that its response announces.
+    pub(crate) fn expect_length(&mut self, bytes: u64) {
+        self.ticket.expect_length(bytes);
     }
 
     /// Ready with the most bytes that it may add to the connection's send buffer next.
@@ -198,11 +203,11 @@ impl Stream {
     }
 
     fn rank_output(&self) {
-        let Some(urgency) = self.urgency else {
+        if !self.has_priority {
             return;
-        };
+        }
         let age = self.connection.opened_at.elapsed();
-        let rank = rank::of_write(self.output.len(), urgency, age);
+        let rank = rank::of_write(self.output.len(), self.ticket.urgency(), age);
         let state = &mut *self.connection.state.borrow_mut();
         // The write that follows reports a closed stream.
         let _ = state.quic.send_stream(self.id).set_priority(rank);

@@ -16,6 +16,12 @@ impl Priority {
         is_incremental: true,
     };
 
+    /// For a large response, whatever its request says. Such responses take turns, behind all others.
+    pub(crate) const DOWNLOAD: Self = Self {
+        urgency: 7,
+        is_incremental: true,
+    };
+
     /// Reads the header's lines, which form one dictionary. Unknown members and invalid values are ignored (section 4).
     pub(crate) fn parse<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut stated: Option<Self> = None;

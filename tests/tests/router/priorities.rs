@@ -22,7 +22,8 @@ use crate::every_protocol::{edge_for_all, for_multiplexed_protocols, get};
 
 for_multiplexed_protocols! {
     an_urgent_response_overtakes_images,
-    an_urgent_download_starves_no_response,
+    urgent_responses_starve_no_other,
+    a_clicked_download_yields_to_the_page,
     events_keep_up_beside_downloads,
 }
 
@@ -134,17 +135,30 @@ fn an_urgent_response_overtakes_images(version: Version) {
     );
 }
 
-fn an_urgent_download_starves_no_response(version: Version) {
+fn urgent_responses_starve_no_other(version: Version) {
     let mut visit = SlowVisit::start(version);
-    visit.download(1, 25_000_000, "u=1, i");
-    // The second response needs a turn, and is overdue after 5 MB.
-    for (bytes, most_bytes) in [(500, 4_000_000), (10_000, 12_000_000)] {
+    visit.download(4, 4_000_000, "u=1, i");
+    // An eighth of the line, and what was buffered before.
+    for (bytes, most_bytes) in [(500, 2_000_000), (100_000, 4_000_000)] {
         let meanwhile = visit.downloaded_during(&format!("/{bytes}"), bytes, "u=5");
         assert!(
             meanwhile < most_bytes,
             "{bytes} bytes waited for {meanwhile}"
         );
     }
+}
+
+/// The priorities are Chromium's, for a link and for `fetch`.
+fn a_clicked_download_yields_to_the_page(version: Version) {
+    const RESPONSE_BYTES: usize = 1_000_000;
+    let mut visit = SlowVisit::start(version);
+    visit.download(1, 25_000_000, "u=0, i");
+    let path = format!("/{RESPONSE_BYTES}");
+    let meanwhile = visit.downloaded_during(&path, RESPONSE_BYTES, "u=1, i");
+    assert!(
+        meanwhile < RESPONSE_BYTES,
+        "the download got {meanwhile} bytes meanwhile"
+    );
 }
 
 fn events_keep_up_beside_downloads(version: Version) {

@@ -213,6 +213,7 @@ impl Downstream for Http2Client<'_> {
         if let Some(edits) = edits {
             edits.apply_to_map(Message::Response, headers);
         }
+        self.ticket.expect_length(head.announced_bytes());
         self.begin(response, head.ends_response())
     }
 

@@ -287,6 +287,7 @@ impl Downstream for Http3Client<'_> {
         }
         if is_final && !head.ends_response() {
             self.stream.output.reserve(SMALL_BYTES / 2);
+            self.stream.expect_length(head.announced_bytes());
         }
         self.send_section(&section);
         (self.has_responded, self.has_ended) = (is_final, is_final && head.ends_response());
