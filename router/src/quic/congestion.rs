@@ -4,6 +4,10 @@
 //! the bandwidth never falls, and nothing uses its pacing rate. So the window is CUBIC's, with BBR's model of the line as a
 //! floor: a little more than what the client has received per minimum round trip. The floor follows only what was
 //! delivered, so it falls with the line's rate, and it backs off when the loss is too heavy to be random.
+//!
+//! A deep queue loses nothing for seconds, so the window also has a [`Ceiling`].
+
+mod ceiling;
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -14,6 +18,8 @@ use quinn_proto::RttEstimator;
 use quinn_proto::congestion::{
     Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig,
 };
+
+use self::ceiling::Ceiling;
 
 /// The round trips over which the highest delivery rate counts.
 const RATE_ROUNDS: usize = 8;
@@ -39,6 +45,7 @@ pub(crate) struct LossTolerantFactory;
 struct LossTolerant {
     cubic: Cubic,
     line: LineModel,
+    ceiling: Ceiling,
 }
 
 /// What a connection has learnt about its line. Pure.
@@ -154,6 +161,7 @@ impl ControllerFactory for LossTolerantFactory {
         Box::new(LossTolerant {
             cubic: Cubic::new(Arc::new(CubicConfig::default()), now, current_mtu),
             line: LineModel::default(),
+            ceiling: Ceiling::default(),
         })
     }
 }
@@ -167,7 +175,11 @@ impl Controller for LossTolerant {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        // A window that is not in use must not grow.
+        let is_capped = self.ceiling.window() < self.cubic.window();
+        self.cubic
+            .on_ack(now, sent, bytes, app_limited || is_capped, rtt);
+        self.ceiling.acknowledge(now, sent, bytes, app_limited);
         self.line.min_rtt = rtt.min();
         self.line.acknowledge(now, sent, bytes, app_limited);
     }
@@ -197,7 +209,8 @@ impl Controller for LossTolerant {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(self.line.floor())
+        let window = self.cubic.window().max(self.line.floor());
+        window.min(self.ceiling.window())
     }
 
     fn metrics(&self) -> ControllerMetrics {
