@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -90,6 +90,10 @@ impl Connection {
     /// The source of its latest packet. After a migration, the client may not have proved it yet.
     pub(crate) fn remote_address(&self) -> SocketAddr {
         self.state.borrow().quic.remote_address()
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.state.borrow().quic.rtt()
     }
 
     /// The memory of the data that the client has not acknowledged.
