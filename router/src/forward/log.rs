@@ -215,6 +215,8 @@ impl Transaction {
         self.reason = Some(failure.answer().reason);
         if self.status == 0 {
             self.status = failure.answer().status;
+        } else if let Some(record) = &mut self.record {
+            record.failure_status = Some(failure.answer().status);
         }
     }
 

@@ -73,6 +73,8 @@ pub struct Record {
     pub retries: u8,
     /// Why the router itself refused or failed it, kebab-case.
     pub reason: Option<&'static str>,
+    /// For a response that was cut short: the status that it would have had if it had not begun.
+    pub failure_status: Option<u16>,
     text: Vec<u8>,
     parts: Parts,
     truncated: bool,
@@ -201,6 +203,7 @@ impl Record {
             reused: false,
             retries: 0,
             reason: None,
+            failure_status: None,
             text,
             parts,
             truncated,

@@ -2,11 +2,12 @@
 //!
 //! Only the log thread adds records, and a reader holds the lock only while it copies some, so no request ever waits here. A
 //! record is filed under the tenant of its route, and one without a route is not kept. A tenant's records push out only its own,
-//! and its errors have a buffer of their own, so that neither ordinary traffic nor a scanner's 404s push them out.
+//! and each [`Class`] has a buffer of its own, so that neither ordinary traffic nor a scanner or a denied crawler pushes errors out.
 
 mod hosts;
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -25,8 +26,6 @@ const MAX_TENANT_BYTES: usize = 512 << 10;
 const MAX_AGE: Duration = Duration::from_hours(24);
 /// How often old records are removed, and the buffers of idle tenants are cut to their share.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
-const FIRST_ERROR_STATUS: u16 = 400;
-const NOT_FOUND: u16 = 404;
 
 static LOGS: LazyLock<Mutex<TenantLogs>> =
     LazyLock::new(|| Mutex::new(TenantLogs::new(SystemTime::now())));
@@ -41,10 +40,58 @@ struct TenantLogs {
 struct TenantLog {
     /// That of its last record. It starts at the time in microseconds, so it grows across restarts and tells nothing about others.
     position: u64,
-    ordinary: Buffer,
-    not_found: Buffer,
-    errors: Buffer,
+    /// By [`Class`].
+    buffers: [Buffer; Class::ALL.len()],
     hosts: HostCounters,
+}
+
+/// The records that compete for one buffer.
+#[derive(Clone, Copy)]
+enum Class {
+    Ordinary,
+    /// What scanners and denied or limited clients get, in any number.
+    Rejected,
+    ClientError,
+    ServerError,
+}
+
+impl Class {
+    const ALL: [Self; 4] = [
+        Self::Ordinary,
+        Self::Rejected,
+        Self::ClientError,
+        Self::ServerError,
+    ];
+
+    fn of(status: u16) -> Self {
+        match status {
+            ..400 => Self::Ordinary,
+            403 | 404 | 429 => Self::Rejected,
+            400..500 => Self::ClientError,
+            500.. => Self::ServerError,
+        }
+    }
+
+    /// Its part of a tenant's memory, in eighths.
+    fn eighths(self) -> usize {
+        match self {
+            Self::Ordinary => 4,
+            Self::Rejected | Self::ClientError => 1,
+            Self::ServerError => 2,
+        }
+    }
+
+    /// Whether a query for these statuses can match any of its records.
+    fn is_selected_by(self, statuses: &RangeInclusive<u16>) -> bool {
+        let (first, last) = match self {
+            Self::Ordinary => (0, 399),
+            Self::Rejected => (403, 429),
+            Self::ClientError => (400, 499),
+            // A response that was cut short has any status.
+            Self::ServerError => (0, u16::MAX),
+        };
+        first <= *statuses.end() && *statuses.start() <= last
+    }
 }
 
 #[derive(Default)]
@@ -101,6 +148,12 @@ fn host_of(record: &Record) -> &[u8] {
     host_name(record.parts.host.bytes(&record.text))
 }
 
+/// The status under which a record is filed: a server error also if the response had begun with another.
+fn outcome(record: &Record) -> u16 {
+    let failure = record.failure_status.filter(|it| *it >= 500);
+    failure.unwrap_or(record.status)
+}
+
 impl TenantLogs {
     fn new(now: SystemTime) -> Self {
         Self {
@@ -126,20 +179,14 @@ impl TenantLogs {
             .entry_ref(tenant)
             .or_insert_with(|| TenantLog {
                 position: microseconds(now),
-                ordinary: Buffer::default(),
-                not_found: Buffer::default(),
-                errors: Buffer::default(),
+                buffers: Default::default(),
                 hosts: HostCounters::default(),
             });
         let mut record = record.clone();
         record.text = text.to_vec();
         log.position += 1;
-        log.hosts.count(host_of(&record), record.status, now);
-        let buffer = match record.status {
-            ..FIRST_ERROR_STATUS => &mut log.ordinary,
-            NOT_FOUND => &mut log.not_found,
-            _ => &mut log.errors,
-        };
+        log.hosts.count(host_of(&record), outcome(&record), now);
+        let buffer = &mut log.buffers[Class::of(outcome(&record)) as usize];
         buffer.bytes += size(&record);
         buffer.records.push_back((log.position, record));
         log.trim(share);
@@ -156,11 +203,11 @@ impl TenantLogs {
         let share = self.share();
         self.by_tenant.retain(|_, log| {
             log.trim(share);
-            for buffer in [&mut log.ordinary, &mut log.not_found, &mut log.errors] {
+            for buffer in &mut log.buffers {
                 buffer.remove_while(|_, oldest| is_expired(oldest, now));
                 buffer.records.shrink_to(2 * buffer.records.len());
             }
-            log.ordinary.bytes + log.not_found.bytes + log.errors.bytes > 0
+            log.buffers.iter().any(|it| it.bytes > 0)
         });
     }
 
@@ -173,12 +220,15 @@ impl TenantLogs {
     ) -> (Vec<Record>, RecentRequests) {
         // A router without traffic has not swept.
         self.sweep_if_due(now);
+        // The previous process has taken its last records along.
+        let has_restarted = query.after.is_some_and(|it| it < self.started);
         let Some(log) = self.by_tenant.get_mut(tenant.as_bytes()) else {
             let position = self.started;
             return (
                 Vec::new(),
                 RecentRequests {
                     position,
+                    skipped: has_restarted,
                     ..RecentRequests::default()
                 },
             );
@@ -186,21 +236,18 @@ impl TenantLogs {
         // A position that is ahead is from before the clock was set back.
         let after = query.after.filter(|it| *it <= log.position);
         let statuses = query.min_status.unwrap_or(0)..=query.max_status.unwrap_or(u16::MAX);
-        let buffers = [
-            (*statuses.start() < FIRST_ERROR_STATUS).then_some(&log.ordinary),
-            statuses.contains(&NOT_FOUND).then_some(&log.not_found),
-            (*statuses.end() >= FIRST_ERROR_STATUS).then_some(&log.errors),
-        ];
+        let classes = Class::ALL.into_iter();
+        let classes = classes.filter(|it| it.is_selected_by(&statuses));
         let is_wanted = |record: &Record| {
-            statuses.contains(&record.status)
+            (statuses.contains(&record.status) || statuses.contains(&outcome(record)))
                 && query
                     .host
                     .as_ref()
                     .is_none_or(|it| it.as_bytes().eq_ignore_ascii_case(host_of(record)))
         };
         let mut found = Vec::new();
-        let mut has_lost = false;
-        for buffer in buffers.into_iter().flatten() {
+        let mut has_lost = has_restarted;
+        for buffer in classes.map(|it| &log.buffers[it as usize]) {
             has_lost |= after.is_some_and(|it| it < buffer.last_removed);
             let newer = buffer
                 .records
@@ -228,13 +275,9 @@ impl TenantLogs {
 
 impl TenantLog {
     fn trim(&mut self, share: usize) {
-        let for_errors = share / 4;
-        self.errors.remove_while(|bytes, _| bytes > for_errors);
-        let for_not_found = share / 8;
-        self.not_found
-            .remove_while(|bytes, _| bytes > for_not_found);
-        self.ordinary
-            .remove_while(|bytes, _| bytes > share - for_errors - for_not_found);
+        for (class, buffer) in Class::ALL.into_iter().zip(&mut self.buffers) {
+            buffer.remove_while(|bytes, _| bytes > share / 8 * class.eighths());
+        }
     }
 }
 

@@ -9,6 +9,16 @@ fn start() -> SystemTime {
 }
 
 fn add(logs: &mut TenantLogs, tenant: &str, host: &str, status: u16, now: SystemTime) {
+    add_cut(logs, tenant, host, (status, None), now);
+}
+
+fn add_cut(
+    logs: &mut TenantLogs,
+    tenant: &str,
+    host: &str,
+    statuses: (u16, Option<u16>),
+    now: SystemTime,
+) {
     let line = RequestLine {
         host: host.as_bytes(),
         path: tenant.as_bytes(),
@@ -22,7 +32,7 @@ fn add(logs: &mut TenantLogs, tenant: &str, host: &str, status: u16, now: System
         line,
     );
     record.routed(tenant, "ingress");
-    record.status = status;
+    (record.status, record.failure_status) = statuses;
     let text = std::mem::take(&mut record.text);
     logs.add(&record, &text, now);
 }
@@ -115,7 +125,29 @@ fn a_follower_gets_each_line_once_or_is_told_that_it_has_missed_some() {
     let later = start() + Duration::from_secs(1);
     let mut restarted = TenantLogs::new(later);
     add(&mut restarted, "a", "shop.example", 200, later);
-    assert_eq!(read(&mut restarted, "a", &query, later).requests.len(), 1);
+    let response = read(&mut restarted, "a", &query, later);
+    assert_eq!((response.requests.len(), response.skipped), (1, true));
+    assert!(read(&mut restarted, "b", &query, later).skipped);
+    query.after = Some(response.position);
+    assert!(!read(&mut restarted, "a", &query, later).skipped);
+}
+
+#[test]
+fn server_errors_include_cut_responses_and_outlast_every_client_error() {
+    let mut logs = TenantLogs::new(start());
+    // The second is cut by its endpoint, and the third by its client.
+    for statuses in [(502, None), (200, Some(502)), (200, Some(499))] {
+        add_cut(&mut logs, "a", "shop.example", statuses, start());
+    }
+    for status in [200, 400, 403, 404, 429].repeat(5000) {
+        add(&mut logs, "a", "shop.example", status, start());
+    }
+    let query = AccessLogQuery {
+        min_status: Some(500),
+        ..AccessLogQuery::default()
+    };
+    let errors = read(&mut logs, "a", &query, start()).requests;
+    assert!(errors.iter().map(|it| it.status).eq([502, 200]));
 }
 
 #[test]
@@ -152,7 +184,9 @@ fn idle_tenants_shrink_to_their_share_and_are_forgotten_after_a_day() {
         add(&mut logs, &number.to_string(), "shop.example", 200, start());
     }
     logs.sweep_if_due(start() + SWEEP_INTERVAL);
-    assert!(logs.by_tenant[&b"first"[..]].ordinary.bytes <= TOTAL_BYTES / 2048);
+    assert!(
+        logs.by_tenant[&b"first"[..]].buffers[Class::Ordinary as usize].bytes <= TOTAL_BYTES / 2048
+    );
     let all = AccessLogQuery::default();
     assert_eq!(
         read(&mut logs, "7", &all, start() + Duration::from_hours(1)).hosts,
