@@ -4,6 +4,9 @@
 //! router that says it is not ready leaves the records at once, and one that is silent after [`MAX_MISSES`] checks in a row. It
 //! returns with its next successful check. A router that has never responded is not listed.
 //!
+//! A router that hears neither the store nor any other router is either the last one or cut off from the clusters. Only its own
+//! requests tell which, so it lists all routers unless those succeed.
+//!
 //! A router whose file is outdated may not know that it is disabled. It leaves its own records while an enabled router tells it so.
 
 use std::io;
@@ -60,6 +63,30 @@ impl RouterHealth {
 
     pub(super) fn serves(self) -> bool {
         self.misses_left > 0
+    }
+}
+
+/// What a router's requests have lately said about its endpoints, while it was alone. Each round counts less than the next.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RecentForwarding {
+    forwarded: f64,
+    failed: f64,
+}
+
+impl RecentForwarding {
+    /// Adds a round's requests: those that were sent to an endpoint, and those for which no endpoint responded.
+    pub(super) fn after(self, forwarded: u64, failed: u64) -> Self {
+        // Without requests, the last verdict stands.
+        let kept = if forwarded + failed > 0 { 0.75 } else { 1.0 };
+        Self {
+            forwarded: self.forwarded * kept + forwarded as f64,
+            failed: self.failed * kept + failed as f64,
+        }
+    }
+
+    /// A request on a dead connection counts as both.
+    pub(super) fn succeeds(self) -> bool {
+        self.forwarded > 2.0 * self.failed
     }
 }
 
@@ -153,6 +180,21 @@ mod tests {
         assert!(!health(&[Ready, NoResponse, NoResponse, NoResponse]).serves());
         assert!(!health(&[Ready, NotReady]).serves());
         assert!(health(&[NotReady, NoResponse, Ready]).serves());
+    }
+
+    #[test]
+    fn a_router_that_is_alone_trusts_itself_only_while_its_requests_succeed() {
+        let succeeds = |rounds: &[(u64, u64)]| {
+            let add = |it: RecentForwarding, round: &(u64, u64)| it.after(round.0, round.1);
+            rounds
+                .iter()
+                .fold(RecentForwarding::default(), add)
+                .succeeds()
+        };
+        assert!(!succeeds(&[(0, 0)]));
+        assert!(!succeeds(&[(5, 0), (0, 5)]));
+        assert!(succeeds(&[(9, 1), (0, 0), (0, 0)]));
+        assert!(!succeeds(&[&[(100, 0); 99][..], &[(0, 100); 2]].concat()));
     }
 
     #[test]

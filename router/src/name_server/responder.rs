@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::limit::ResponseLimit;
-use super::peers::{self, CheckResult, RouterHealth};
+use super::peers::{self, CheckResult, RecentForwarding, RouterHealth};
 use super::zone::{Transport, Zone, ZoneState, readiness_name};
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
@@ -28,6 +28,8 @@ pub(super) struct Responder {
     addresses: RefCell<Vec<IpAddr>>,
     is_ready: Cell<bool>,
     is_stale: Cell<bool>,
+    /// Whether it may have lost its private network, so that its checks say nothing about the other routers.
+    is_isolated: Cell<bool>,
     responses: Cell<usize>,
     limit: RefCell<ResponseLimit>,
     control: Arc<Control>,
@@ -54,6 +56,7 @@ impl Responder {
             addresses: RefCell::new(peers::serving_addresses(&config.routers, &[])),
             is_ready: Cell::new(false),
             is_stale: Cell::new(false),
+            is_isolated: Cell::new(false),
             responses: Cell::new(0),
             limit: RefCell::new(ResponseLimit::new(Instant::now())),
             control,
@@ -94,6 +97,7 @@ impl Responder {
         let mut rounds = interval(peers::INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_disabled = false;
+        let (mut forwarding, mut counted) = (RecentForwarding::default(), (0, 0));
         loop {
             rounds.tick().await;
             self.is_ready
@@ -110,9 +114,26 @@ impl Responder {
                     checks.spawn_local(async move { (index, check.await) });
                 }
             }
+            let mut is_alone = self.is_stale.get() && !checks.is_empty();
             while let Some(Ok((index, report))) = checks.join_next().await {
                 is_disabled |= report.disables_asker && routers[index].enabled;
+                is_alone &= report.result == CheckResult::NoResponse;
                 self.record(&mut health, index, report.result);
+            }
+            let (forwarded, failed) = self.metrics.forwarded_and_failed();
+            let before = std::mem::replace(&mut counted, (forwarded, failed));
+            forwarding = match is_alone {
+                true => forwarding.after(
+                    forwarded.saturating_sub(before.0),
+                    failed.saturating_sub(before.1),
+                ),
+                false => RecentForwarding::default(),
+            };
+            let is_isolated = is_alone && !forwarding.succeeds();
+            if !self.is_isolated.replace(is_isolated) && is_isolated {
+                tracing::warn!(
+                    "neither the store nor another router responds, so the DNS records list all routers"
+                );
             }
         }
     }
@@ -134,7 +155,12 @@ impl Responder {
             ),
             _ => {}
         }
-        *self.addresses.borrow_mut() = peers::serving_addresses(routers, health);
+        let known = if self.is_isolated.get() {
+            &[]
+        } else {
+            &*health
+        };
+        *self.addresses.borrow_mut() = peers::serving_addresses(routers, known);
         let enabled = routers
             .iter()
             .zip(&*health)

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::SystemTime;
 
-use super::super::counters::{HISTOGRAM_BUCKETS, HISTOGRAM_LOW};
+use super::super::counters::{Counter, HISTOGRAM_BUCKETS, HISTOGRAM_LOW};
 use super::{Metrics, Shard, sum};
 
 /// Requests since the process started, or within an interval.
@@ -34,6 +34,14 @@ impl Metrics {
             durations: std::array::from_fn(bucket),
             connections: sum(&shards, Shard::open_connections),
         }
+    }
+
+    /// How many requests were sent to an endpoint, and how many the router has failed because no endpoint responded.
+    pub fn forwarded_and_failed(&self) -> (u64, u64) {
+        let shards = self.lock().clone();
+        let forwarded = |it: &Shard| it.upstream_requests.iter().map(Counter::value).sum();
+        let failed = |it: &Shard| it.upstream_faults.values().map(|(_, count)| count).sum();
+        (sum(&shards, forwarded), sum(&shards, failed))
     }
 
     /// The IDs of the endpoints that at least one worker has ejected.
