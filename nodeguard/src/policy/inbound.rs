@@ -152,8 +152,9 @@ impl Inbound {
         [&[tcp("ssh", &ssh.ports, from)], &self.expose[..]].concat()
     }
 
-    /// The TCP or UDP ports to which the deny list applies: those that are open to every address, except SSH's and the DHCP
-    /// client's. Published lists include private ranges, which must not cut off the operator or a source that is listed by name.
+    /// The TCP or UDP ports to which the deny list applies: those that are open to every address, except SSH's, the name server's
+    /// and the DHCP client's. Published lists include private ranges, which must not cut off the operator or a source that is listed
+    /// by name, and clouds, whose resolvers ask for visitors who are not listed.
     #[must_use]
     pub fn deny_list_ports(&self, protocol: Protocol) -> Vec<PortRange> {
         let spared = match protocol {
@@ -168,7 +169,8 @@ impl Inbound {
             entry.protocol == protocol.into() && entry.from.iter().any(|it| it.prefix() == 0)
         });
         let public = Vec::from_iter(public.flat_map(|it| it.ports.iter().copied()));
-        let spared = Vec::from_iter(spared.iter().copied().map(PortRange::single));
+        let spared = spared.iter().copied().chain([DNS_PORT]);
+        let spared = Vec::from_iter(spared.map(PortRange::single));
         without(&public, &spared)
     }
 }

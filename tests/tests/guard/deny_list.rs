@@ -14,15 +14,15 @@ use crate::site::{Site, assert_carries, behind, connect, reaches};
 const EVERYBODY: &str = "10.0.0.0/8\n127.0.0.0/8\n172.16.0.0/12\nfd00::/8\n";
 const NEIGHBOUR: &str = "10.77.0.5\nfd77::5\n";
 
-/// An edge host with the public TCP and UDP port 443, and port 9000 for the neighbour alone.
+/// An edge host with the public TCP and UDP ports 53 and 443, and port 9000 for the neighbour alone.
 fn edge(bpf: &'static str, list: &str) -> (Site, PathBuf) {
     let mut site = Site::new("edge");
     site.guard.files.bpf = bpf;
     let file = site.guard.configuration().with_file_name("deny.txt");
     folder::write(&file, list).unwrap();
     site.apply(
-        "deny: {files: [deny.txt]}, expose: [{ports: [443], from: [0.0.0.0/0, '::/0']}, \
-         {ports: [443], protocol: udp, from: [0.0.0.0/0, '::/0']}, {ports: [9000], from: [10.77.0.5]}]",
+        "deny: {files: [deny.txt]}, expose: [{ports: [53, 443], from: [0.0.0.0/0, '::/0']}, \
+         {ports: [53, 443], protocol: udp, from: [0.0.0.0/0, '::/0']}, {ports: [9000], from: [10.77.0.5]}]",
         "",
     );
     (site, file)
@@ -66,6 +66,27 @@ fn each_plane_drops_connections_and_datagrams_of_listed_sources() {
             denied_packets(&site, plane),
             "{bpf}"
         );
+    }
+}
+
+#[test]
+fn a_listed_resolver_reaches_the_name_server() {
+    for bpf in ["tcx", "off"] {
+        let (site, _) = edge(bpf, NEIGHBOUR);
+        assert!(site.admits(&site.neighbour, 53) && !site.admits(&site.neighbour, 443));
+        let address = SocketAddr::new(site.node.v4, 53);
+        let server = site
+            .node
+            .namespace
+            .run(|| UdpSocket::bind(address))
+            .unwrap();
+        server.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+        let resolver = site
+            .neighbour
+            .namespace
+            .run(|| UdpSocket::bind("0.0.0.0:0"));
+        resolver.unwrap().send_to(b"query", address).unwrap();
+        assert_eq!(server.recv(&mut [0; 9]).unwrap(), 5, "{bpf}");
     }
 }
 
