@@ -1,5 +1,6 @@
 //! Calls the broker's tenant API.
 
+use std::cell::OnceCell;
 use std::error::Error;
 use std::io;
 use std::time::{Duration, Instant};
@@ -22,6 +23,13 @@ pub(crate) struct Api {
     pub(crate) token: Option<String>,
     /// How long a request that is safe to repeat is repeated after its first failure.
     pub(crate) retry_for: Duration,
+    /// PEM, in place of the system's CAs.
+    ca: Option<String>,
+    /// kubectl's helper usually has a cached token, and reading the CAs would take most of its time.
+    transport: OnceCell<Transport>,
+}
+
+struct Transport {
     http: reqwest::Client,
     runtime: tokio::runtime::Runtime,
 }
@@ -76,24 +84,35 @@ pub(crate) fn server_url(text: &str) -> Result<Url> {
 
 impl Api {
     /// `ca` is PEM, and replaces the system's CAs.
-    pub(crate) fn new(server: Url, ca: Option<&str>, token: Option<String>) -> Result<Self> {
+    pub(crate) fn new(server: Url, ca: Option<&str>, token: Option<String>) -> Self {
+        Self {
+            server,
+            token,
+            retry_for: RETRY_FOR,
+            ca: ca.map(str::to_owned),
+            transport: OnceCell::new(),
+        }
+    }
+
+    fn transport(&self) -> Result<&Transport> {
+        if let Some(transport) = self.transport.get() {
+            return Ok(transport);
+        }
         let mut http = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(concat!("gatehouse/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT);
-        if let Some(ca) = ca {
+        if let Some(ca) = &self.ca {
             http = http.tls_certs_only(crate::ca::roots(ca)?);
         }
-        Ok(Self {
-            server,
-            token,
-            retry_for: RETRY_FOR,
+        let transport = Transport {
             http: http.build()?,
             runtime: tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?,
-        })
+        };
+        Ok(self.transport.get_or_init(|| transport))
     }
 
     /// Whether its token is that of a session, and not an API token.
@@ -140,15 +159,16 @@ impl Api {
         if !query.is_empty() {
             url.query_pairs_mut().extend_pairs(query);
         }
+        let Transport { http, runtime } = self.transport()?;
         loop {
-            let mut request = self.http.request(method.clone(), url.clone());
+            let mut request = http.request(method.clone(), url.clone());
             if let Some(token) = &self.token {
                 request = request.bearer_auth(token);
             }
             if !body.is_null() {
                 request = request.json(&body);
             }
-            match self.runtime.block_on(self.exchange(request)) {
+            match runtime.block_on(self.exchange(request)) {
                 Err(error)
                     if is_repeatable
                         && is_transient(&error)

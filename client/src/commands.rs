@@ -108,7 +108,7 @@ fn connect(global: &Global) -> Result<(Api, Option<String>)> {
         "you are not logged in: run `gatehouse login {}`",
         server.authority()
     );
-    let api = Api::new(server, login.ca.as_deref(), login.token)?;
+    let api = Api::new(server, login.ca.as_deref(), login.token);
     Ok((api, global.account.clone().or(login.account)))
 }
 

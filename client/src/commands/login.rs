@@ -16,7 +16,7 @@ pub(super) fn log_in(global: &Global, options: &cli::Login) -> Result<()> {
     if let Some(file) = &options.ca {
         saved.ca = Some(ca::read(file)?);
     }
-    let mut api = Api::new(server, saved.ca.as_deref(), None)?;
+    let mut api = Api::new(server, saved.ca.as_deref(), None);
     let NewSession { token, session } = if options.token_stdin {
         verify_api_token(&mut api)?
     } else {
@@ -102,7 +102,7 @@ fn password(global: &Global, options: &cli::Login) -> Result<PasswordLogin> {
 pub(super) fn log_out(global: &Global) -> Result<()> {
     let (server, mut login) = logins::find(global.server.as_deref())?;
     let token = login.token.take();
-    let api = Api::new(server, login.ca.as_deref(), token)?;
+    let api = Api::new(server, login.ca.as_deref(), token);
     logins::save(&api.server, login)?;
     if api.token.is_some() && !api.has_session() {
         progress("The API token is removed from this machine. It stays valid until it is revoked.");
