@@ -12,6 +12,7 @@ mod batch;
 mod cancellations;
 mod cdn;
 mod client;
+mod client_check;
 mod coalesce;
 mod cookies;
 mod decide;

@@ -1,8 +1,11 @@
 //! What is known of a client's connection, for all of its requests.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
 use std::sync::Arc;
+
+use config::route::HostMatch;
 
 use crate::observe::access_log::Tls;
 use crate::tls::CertEntry;
@@ -27,9 +30,19 @@ pub(crate) struct Client {
     pub(crate) private: PrivateSlot,
     /// Whether it can reach the UDP port, and has not been told so on this connection.
     pub(crate) needs_alt_svc: Cell<bool>,
+    /// The rule of its last request's route.
+    pub(crate) last_rule: RefCell<Option<Rc<HostMatch>>>,
 }
 
 impl Client {
+    /// A copy of a route's rule, which its requests share. The route's own reference count would be shared by all workers.
+    #[inline]
+    pub(super) fn share_rule(&self, rule: &HostMatch) -> Rc<HostMatch> {
+        let last = &mut *self.last_rule.borrow_mut();
+        last.take_if(|it| **it != *rule);
+        Rc::clone(last.get_or_insert_with(|| Rc::new(rule.clone())))
+    }
+
     /// The forwarding headers of a request from `address`. A trusted proxy's own headers name that address already.
     #[inline]
     pub(super) fn forwarding<'a>(&self, address: IpAddr, host: &'a str) -> Forwarding<'a> {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use self::pump::Pump;
 use self::request_body::RequestBody;
 use super::attempts::{Attempts, Reached};
+use super::client_check::ClientCheck;
 use super::edits::Edits;
 use super::failure::Failure;
 use super::log::Transaction;
@@ -53,6 +54,7 @@ pub(super) struct Exchange<'a, C> {
     upload: Pump,
     download: Pump,
     transfer: Transfer<'a>,
+    client_check: ClientCheck,
     /// Of the final head, once the client has been given it.
     status: Option<u16>,
     informational: u64,
@@ -74,6 +76,7 @@ impl<'a, C: Downstream> Exchange<'a, C> {
             upload: Pump::default(),
             download: Pump::default(),
             transfer: Transfer::new(request.timer, request.gate, host_timeout),
+            client_check: ClientCheck::new(request),
             status: None,
             informational: 0,
         }
@@ -288,9 +291,11 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         if !self.is_tunnel() && self.client.poll_gone(cx).is_ready() {
             return Poll::Ready(Err(Failure::ClientGone));
         }
-        if let Some(admission) = self.request.admission
-            && let Poll::Ready(revoked) = admission.poll_revoked(self.request.worker, cx)
-        {
+        let revoked = match self.request.admission {
+            Some(admission) => admission.poll_revoked(self.request.worker, cx),
+            None => self.client_check.poll_revoked(self.request, cx),
+        };
+        if let Poll::Ready(revoked) = revoked {
             return Poll::Ready(Err(revoked));
         }
         self.poll_deadline(Some(endpoint), cx).map(Err)

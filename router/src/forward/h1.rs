@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use bytes::{Buf, BytesMut};
-use config::route::UpstreamProtocol;
+use config::route::{HostMatch, UpstreamProtocol};
 use http::Method;
 use http::request::Parts;
 use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
@@ -55,6 +55,7 @@ struct Plan {
     settings: RequestSettings,
     admission: Option<Box<Admission>>,
     admitted: Admitted,
+    rule: Rc<HostMatch>,
     facts: Facts,
     version: Version,
     /// Whether the client may send another request afterwards.
@@ -302,6 +303,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             version: request.version,
             persistent: request.persistent,
             admitted,
+            rule: self.client.share_rule(&target.host),
             settings,
             http2,
             admission: upgrade.map(|_| Box::new(Admission::new(target, address, &self.worker))),
@@ -319,6 +321,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let request = Request {
             worker: &self.worker,
             client: &self.client,
+            rule: &plan.rule,
             gate: &Rc::clone(plan.admitted.gate()),
             settings: &plan.settings,
             timer: &self.timer,

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::route::HostMatch;
 use http::response::Parts;
 use http::{HeaderMap, Method, Response};
 
@@ -30,6 +31,8 @@ use crate::worker::Worker;
 pub(super) struct Request<'a> {
     pub(super) worker: &'a Worker,
     pub(super) client: &'a Client,
+    /// The rule of its route.
+    pub(super) rule: &'a HostMatch,
     pub(super) gate: &'a Rc<Gate>,
     pub(super) settings: &'a RequestSettings,
     pub(super) timer: &'a Timer,

@@ -83,12 +83,14 @@ async fn forward(
         return Err(Failed::Abort(Failure::ClientGone));
     }
     let (admitted, settings) = policy::admit(&gate, settings, target, address, framing)?;
+    let rule = &client.share_rule(&target.host);
     drop(snapshot);
     stream.admitted();
     let (upstream, settings) = (&gate.upstream, &settings);
     let mut request = Request {
         worker,
         client,
+        rule,
         gate: &gate,
         settings,
         timer: &worker.timers.timer(),

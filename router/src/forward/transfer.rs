@@ -13,7 +13,7 @@ use crate::timers::{TICK, Timer, millis};
 use crate::upstream::{Gate, SESSION_SILENCE};
 
 /// Milliseconds until the first measurement, in which the buffers of a blocked transfer fill.
-const SETTLE: u64 = 2 * millis(TICK);
+pub(super) const SETTLE: u64 = 2 * millis(TICK);
 /// Milliseconds between later measurements.
 const INTERVAL: u64 = 1_000;
 /// Milliseconds between two checks that the endpoint's host acknowledges a session's data.

@@ -89,6 +89,7 @@ async fn establish(
         trusted: worker.snapshot().settings.trusts(peer.ip()),
         tls,
         private: Default::default(),
+        last_rule: Default::default(),
         needs_alt_svc: Cell::new(local.is_none() && !worker.settings().is_proxy(peer.ip())),
     };
     let stream = Batched::new(accepted.stream);

@@ -144,6 +144,7 @@ async fn establish(
             resumed: handshake.is_resumed(),
         },
         private: Default::default(),
+        last_rule: Default::default(),
         needs_alt_svc: Cell::new(!settings.is_proxy(peer.ip())),
     };
     Some((driver, client))

@@ -1,5 +1,10 @@
 //! IP allow lists on routes that the router terminates.
 
+use std::io::Read as _;
+use std::sync::{Arc, Barrier};
+use std::thread;
+use std::time::Duration;
+
 use harness::clients::any::{Version, body};
 use harness::clients::http1::TlsClient;
 use harness::edge::{Edge, HOST};
@@ -10,6 +15,7 @@ use crate::every_protocol::{edge_for_all, for_every_protocol};
 
 for_every_protocol! {
     every_request_is_checked_against_the_current_list,
+    an_open_response_ends_only_when_its_client_is_excluded,
 }
 
 fn allow(edge: &Edge, range: &str) {
@@ -18,6 +24,40 @@ fn allow(edge: &Edge, range: &str) {
         edge.port(9001)
     );
     edge.routes("acme", &text).unwrap();
+}
+
+/// The response is silent, as a watch may be.
+fn an_open_response_ends_only_when_its_client_is_excluded(version: Version) {
+    let edge = edge_for_all("allow-open");
+    allow(&edge, "127.0.0.0/8");
+    let next_event = Arc::new(Barrier::new(2));
+    let barrier = Arc::clone(&next_event);
+    let _backend = Backend::start(edge.port(9001), move |conversation| {
+        conversation.request()?;
+        conversation.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
+        barrier.wait();
+        conversation.send("5\r\nevent\r\n")?;
+        conversation.request().map(drop)
+    })
+    .unwrap();
+    let mut router = edge.start().unwrap();
+    let client = edge.client(version, HOST).unwrap();
+    let response = client.download(&format!("https://{HOST}/")).unwrap();
+    let mut events = response.into_body();
+
+    allow(&edge, "127.0.0.0/8, 192.0.2.0/24");
+    router.reload();
+    // Open requests check their routes once a second.
+    thread::sleep(Duration::from_millis(1500));
+    next_event.wait();
+    events.read_exact(&mut [0; 5]).unwrap();
+
+    allow(&edge, "192.0.2.0/24");
+    router.reload();
+    router
+        .wait_for_log(&["client-not-allowed", "\"status\":200"])
+        .unwrap();
+    assert!(events.read(&mut [0]).is_err());
 }
 
 fn every_request_is_checked_against_the_current_list(version: Version) {
