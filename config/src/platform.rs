@@ -80,7 +80,7 @@ declare_mapping! {
         /// The tenant of all orders from this account. Default: its name.
         pub tenant: Option<String> = optional(label()),
         /// Whether the account orders for many tenants, as Cloud Foundry does: each order's `organization_guid` is then its tenant.
-        /// Default: false, unless the account has no `tenant`, and is named `cloud-foundry` or already has clusters of other tenants.
+        /// Default: false, unless the account has no `tenant`, and is named `cloud-foundry` or already has clusters of organizations with GUIDs.
         pub marketplace: Option<bool> = optional(Boolean),
         /// Reject its password. Its clusters, bindings and groups keep working.
         pub locked: bool = defaulted(Boolean, json!(false)),

@@ -162,7 +162,7 @@ declare_mapping! {
         pub tenant: Option<String> =
             optional(text("a tenant", Some(TENANT_PATTERN), |it| { Self::check_tenant(it).map(|()| it.to_owned()) })),
         /// Whether the account orders for many tenants, as Cloud Foundry does: each order's `organization_guid` is then its tenant.
-        /// Default: false, unless the account has no `tenant`, and is named `cloud-foundry` or already has clusters of other tenants.
+        /// Default: false, unless the account has no `tenant`, and is named `cloud-foundry` or already has clusters of organizations with GUIDs.
         pub marketplace: Option<bool> = optional(Boolean),
         /// Groups at the `oidc` provider whose members can do everything with this account's clusters.
         pub admins: Vec<String> = defaulted(groups(), json!([])),

@@ -152,7 +152,7 @@ async fn every_request(
 }
 
 async fn admit(
-    accounts: &Accounts,
+    accounts: &Arc<Accounts>,
     accounting: &Accounting,
     mut request: Request,
     next: Next,
@@ -200,10 +200,11 @@ async fn admit(
     let demand = Demand {
         account: &account.name,
         user: None,
-        is_marketplace: account.marketplace == Some(true),
+        is_marketplace: accounts.is_marketplace(&account),
         is_change: entry.is_audited(),
     };
     request.extensions_mut().insert(Arc::clone(&account));
+    request.extensions_mut().insert(Arc::clone(accounts));
     let who = format!("account {}", account.name);
     let served = accounting.serve(demand, &entry, &who, next.run(request));
     let response = tokio::time::timeout(REQUEST_TIMEOUT, served).await;

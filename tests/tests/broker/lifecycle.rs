@@ -170,8 +170,12 @@ fn an_applications_binding_does_not_expire() {
 
 #[test]
 fn an_account_is_its_own_tenant_unless_it_is_a_marketplace_or_has_been_one() {
+    const GUIDS: [&str; 2] = [
+        "0b0e6c1e-7a43-4d0c-9a55-3c1f4be0a6d2",
+        "5d1c0a77-21b9-4f6e-8c3a-9e2b7d40f118",
+    ];
     let broker = Broker::start(json!({}));
-    let tenant_of_order = |id: &str, marketplace: Option<bool>| {
+    let tenant_of_order = |id: &str, organization: &str, marketplace: Option<bool>| {
         let mut account = json!({"name": "platform", "password_file": "password"});
         if let Some(marketplace) = marketplace {
             account["marketplace"] = json!(marketplace);
@@ -179,14 +183,18 @@ fn an_account_is_its_own_tenant_unless_it_is_a_marketplace_or_has_been_one() {
         broker.stop();
         broker.configure(json!({"accounts": [account]}));
         broker.run();
-        let name = broker.client().create(id, "single");
+        let name = broker.client().as_tenant(organization).create(id, "single");
         let status = broker.fleet(&format!("status {name} --json")).1;
         serde_json::from_str::<serde_json::Value>(&status).unwrap()["tenant"].clone()
     };
-    assert_eq!(tenant_of_order("a", None), "platform");
-    assert_eq!(tenant_of_order("b", Some(true)), "org");
-    assert_eq!(tenant_of_order("c", None), "org");
-    assert_eq!(tenant_of_order("d", Some(false)), "platform");
+    assert_eq!(tenant_of_order("a", "org", None), "platform");
+    assert_eq!(tenant_of_order("b", "org", Some(true)), "org");
+    assert_eq!(tenant_of_order("c", "org", None), "org");
+    assert_eq!(tenant_of_order("d", "org", Some(false)), "platform");
+    assert_eq!(tenant_of_order("e", GUIDS[0], None), "platform");
+    assert_eq!(tenant_of_order("f", GUIDS[0], Some(true)), GUIDS[0]);
+    assert_eq!(tenant_of_order("g", GUIDS[1], None), GUIDS[1]);
+    assert_eq!(tenant_of_order("h", "globex", None), "platform");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The API's accounts, and their passwords.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,9 +18,14 @@ use crate::storage::view::Records;
 const MIN_PASSWORD_CHARS: usize = 16;
 const MAX_PASSWORD_FILE: u64 = 4096;
 
-/// The accounts by name, with the digests of their passwords.
+/// The accounts.
 #[derive(Clone)]
-pub(crate) struct Accounts(BTreeMap<String, (Arc<Account>, Option<Digest>)>);
+pub(crate) struct Accounts {
+    /// With the digests of their passwords.
+    by_name: BTreeMap<String, (Arc<Account>, Option<Digest>)>,
+    /// For each account whose entry has neither `tenant` nor `marketplace`: the other tenants of its clusters.
+    former_tenants: BTreeMap<String, BTreeSet<String>>,
+}
 
 impl Accounts {
     pub(crate) fn load(accounts: &[Account]) -> Result<Self> {
@@ -37,22 +42,49 @@ impl Accounts {
                 (Arc::new(account), password.transpose()?),
             );
         }
-        Ok(Self(loaded))
+        Ok(Self {
+            by_name: loaded,
+            former_tenants: BTreeMap::new(),
+        })
     }
 
-    /// An account that has clusters of other tenants is a marketplace, unless its entry says otherwise.
+    /// Finds the accounts that have ordered for other tenants, and whose entries do not say whether they may.
     pub(crate) fn recognize_marketplaces(&mut self, records: &Records) {
         for cluster in records.clusters().filter(|it| it.tenant != it.account) {
-            if let Some((account, _)) = self.0.get_mut(&cluster.account)
-                && account.tenant.is_none()
-                && account.marketplace.is_none()
-            {
-                tracing::warn!(
-                    account = account.name,
-                    "an account has clusters of other tenants, and so counts as a marketplace: set its `marketplace`"
-                );
-                Arc::make_mut(account).marketplace = Some(true);
+            let entry = self.by_name.get(&cluster.account);
+            if entry.is_some_and(|(it, _)| it.tenant.is_none() && it.marketplace.is_none()) {
+                let tenants = self.former_tenants.entry(cluster.account.clone());
+                tenants.or_default().insert(cluster.tenant.clone());
             }
+        }
+        for account in self.former_tenants.keys() {
+            tracing::warn!(
+                account,
+                "an account has clusters of other tenants: set its `marketplace`"
+            );
+        }
+    }
+
+    /// Whether an account orders for many tenants. Without a setting, only Cloud Foundry's GUIDs among its tenants show that.
+    pub(crate) fn is_marketplace(&self, account: &Account) -> bool {
+        let former = self.former_tenants.get(&account.name);
+        account.marketplace == Some(true)
+            || former.is_some_and(|it| it.iter().any(|it| is_guid(it)))
+    }
+
+    /// The tenant of an order with this `organization_guid`. The API requires that field from a customer too, so an account without
+    /// a setting keeps the tenants that it has, and never gains one that another account could have as its name.
+    pub(crate) fn tenant_of_order(&self, account: &Account, organization: String) -> String {
+        let may_choose = match self.former_tenants.get(&account.name) {
+            Some(former) => {
+                former.contains(&organization)
+                    || is_guid(&organization) && self.is_marketplace(account)
+            }
+            None => self.is_marketplace(account),
+        };
+        match may_choose {
+            true => organization,
+            false => account.own_tenant().to_owned(),
         }
     }
 
@@ -67,7 +99,7 @@ impl Accounts {
     /// The same for a name and a password.
     pub(crate) fn verify(&self, name: &str, password: &str) -> Result<Arc<Account>, Option<&str>> {
         let given = digest(&SHA256, password.as_bytes());
-        let (account, expected) = self.0.get(name).ok_or(None)?;
+        let (account, expected) = self.by_name.get(name).ok_or(None)?;
         if expected.is_some_and(|it| verify_slices_are_equal(given.as_ref(), it.as_ref()).is_ok()) {
             return Ok(Arc::clone(account));
         }
@@ -76,13 +108,18 @@ impl Accounts {
 
     /// An account that has a password, and the password's digest.
     pub(crate) fn with_password(&self, name: &str) -> Option<(&Arc<Account>, &Digest)> {
-        let (account, password) = self.0.get(name)?;
+        let (account, password) = self.by_name.get(name)?;
         Some((account, password.as_ref()?))
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Account>> {
-        self.0.values().map(|it| &it.0)
+        self.by_name.values().map(|it| &it.0)
     }
+}
+
+fn is_guid(text: &str) -> bool {
+    let groups = text.split('-').map(str::len);
+    groups.eq([8, 4, 4, 4, 12]) && text.bytes().all(|it| it == b'-' || it.is_ascii_hexdigit())
 }
 
 /// The text of a file that only its owner can read, without the white space around it.

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
 use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Json};
 use config::broker::Account;
 use serde_json::{Value, json};
 
+use super::accounts::Accounts;
 use super::request::{Body, Call, check_id};
 use super::response::{accepted, describe_in, polled};
 use crate::api::catalog;
@@ -27,6 +28,7 @@ use crate::transactions::instances::{self, Ids};
 
 pub(super) async fn provision(
     State(broker): State<Arc<Broker>>,
+    Extension(accounts): Extension<Arc<Accounts>>,
     call: Call,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Rejection> {
@@ -41,10 +43,7 @@ pub(super) async fn provision(
     let order = Order {
         account: call.account.name.clone(),
         instance_id: call.instance_id,
-        tenant: match call.account.marketplace {
-            Some(true) => organization,
-            _ => call.account.own_tenant().to_owned(),
-        },
+        tenant: accounts.tenant_of_order(&call.account, organization),
         space,
         plan_id: body.required("plan_id")?,
         parameters: Parameters::parse(&body.parameters()?)?,

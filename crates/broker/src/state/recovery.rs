@@ -348,7 +348,7 @@ impl<'a> Recovery<'a> {
             !moved.is_empty(),
             "the account {old} has no clusters: check its name"
         );
-        // Otherwise the broker would take it for a marketplace.
+        // Otherwise it could go on ordering for that tenant.
         let is_declared = account.tenant.is_some() || account.marketplace.is_some();
         if let Some(other) = moved.iter().find(|it| it.tenant != new && !is_declared) {
             bail!(

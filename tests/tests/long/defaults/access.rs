@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::cluster::provisioned::platform::{Request, SINGLE};
 use harness::cluster::provisioned::{Person, shop};
 use harness::cluster::wait;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Installation;
 
@@ -43,10 +43,8 @@ pub(super) fn an_account_orders_only_for_itself(installation: &Installation) {
         .tenant("acme")
         .send(&Request::change("PUT", "disguised", order));
     response.unwrap().with_status(202).unwrap();
-    let clusters = platform.fleet(&["list", "--json"]).unwrap();
-    let clusters: Vec<Value> = serde_json::from_str(&clusters).unwrap();
-    let tenants = Vec::from_iter(clusters.iter().map(|it| &it["tenant"]));
-    assert_eq!(tenants, ["acme", "acme"]);
+    let status = platform.cluster_status("disguised").unwrap();
+    assert_eq!(status["tenant"], "acme");
 }
 
 pub(super) fn a_member_works_in_one_namespace(installation: &Installation) {
