@@ -81,6 +81,8 @@ const KUBERNETES: [&str; 5] = [
 ];
 
 const LINKERD: &str = "edge-26.8.3+double";
+/// The version that the double of F5's controller stands for.
+pub(crate) const F5: &str = "5.8.2+double";
 
 /// Programs of ours, doubles among them: the component and the version that each stands for.
 const OWN: [(&str, &str, &str); 6] = [
@@ -384,11 +386,7 @@ impl Sources {
                 "1.3.1+double",
                 Image::ingress(&self.parts)?,
             ),
-            (
-                "nginx-ingress",
-                "5.8.2+double",
-                Image::ingress_f5(&self.parts)?,
-            ),
+            ("nginx-ingress", F5, Image::ingress_f5(&self.parts)?),
             ("linkerd", LINKERD, Image::linkerd_controller(&self.parts)?),
             ("linkerd", LINKERD, Image::linkerd_proxy(&self.parts)?),
             ("web", "1", Image::web(&self.parts)?),

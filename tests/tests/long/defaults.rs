@@ -138,7 +138,7 @@ mod upgraded {
     fn the_last_release_gets_the_defaults_and_keeps_serving() {
         let bundle = Bundle::current().unwrap();
         let mut site = boot("old-defaults", &bundle);
-        site.use_release(&day::released_binaries().unwrap())
+        site.use_release_and_its_ingress(&day::released_binaries().unwrap())
             .unwrap();
         let mut installation = Installation::install(site).unwrap();
         pods::deploy_privileged_workloads(&installation);
