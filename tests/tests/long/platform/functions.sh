@@ -8,6 +8,8 @@ hosts() { for host; do printf '{name: %s, address: %s}, ' "$host" "$(address "$h
 # This restarts the operator's resolver, so do not call it between `start_traffic` and `no_request_failed`.
 # shellcheck disable=SC2046 # one address a word
 dns() { playground dns $(for host; do address "$host"; done); }
+# An ordered cluster admits SSH only from its brokers, so `ssh NAME` then reaches these hosts through one.
+through_broker() { printf 'Host %s\n  ProxyJump edge-1\n' "$*" >>.etc/ssh_config; }
 
 # describe EDGE_HOST...
 describe() {

@@ -21,6 +21,7 @@ sed -i 's/^broker: {/&maintenance: {check_every: 30s, window: "00:00-24:00"}, /;
 apply
 dns edge-1 edge-2 edge-3
 open_shop
+through_broker host-1
 for host in $EDGE host-1; do
     boot "$host" >"$host.boot"
     printf %s "$SECURITY_UPDATE" | ssh "$host" sh -s reboot

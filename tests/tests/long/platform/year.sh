@@ -13,6 +13,7 @@ is_renewed() {
 # has_days CLUSTER CONDITION
 has_days() { provisioner fleet list --json | jq -en --arg name "$1" 'input | ., any(.instance_id == $name and (.certificate_days | '"$2"'))'; }
 
+through_broker host-1 spare
 install_clock
 set_clock 400
 describe edge-1 edge-2 edge-3
