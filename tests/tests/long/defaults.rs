@@ -84,6 +84,7 @@ impl Installation {
     /// Checks everything that holds on a new and on an upgraded installation.
     fn check(&mut self, checks: &mut Checks) {
         checks.run(|| ssh::only_the_broker_reaches_ssh(self));
+        checks.run(|| ssh::the_operator_logs_in_through_the_broker(self));
         checks.run(|| day::no_host_accepts_a_password(&self.platform));
         checks.run(|| {
             day::pods::a_credential_for_one_namespace_gives_no_root(&self.platform, &self.owner)

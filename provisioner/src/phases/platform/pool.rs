@@ -12,7 +12,7 @@ use config::pool::parse_host_key;
 use serde::Deserialize;
 
 use super::{broker, unrevoked};
-use crate::host::remote::Connection;
+use crate::host::remote::{Connection, Trouble};
 use crate::host::site::{Site, all};
 use crate::model::plan::View;
 use crate::model::render::platform::Record;
@@ -321,10 +321,35 @@ pub(super) fn enrol(
     )
 }
 
-/// Logs in with the operator's own SSH access.
+/// Logs in with the operator's own SSH access. A cluster's host admits only the brokers' addresses, so one of those is the bastion if
+/// the host does not respond.
 pub(super) fn connect(site: &Site<'_>, host: &Host) -> Result<Box<dyn Connection>> {
     let environment = site.environment;
-    Ok(environment.transport.connect(host, &environment.cancel)?)
+    let connect = |host: &Host| environment.transport.connect(host, &environment.cancel);
+    let direct = connect(host);
+    let broker = site
+        .spec
+        .masters
+        .iter()
+        .find(|it| site.host(&it.name).is_ok());
+    if let (Err(Trouble::NoRoute { .. }), Some(broker)) = (&direct, broker)
+        && let Ok(connection) = connect(&behind(broker, host))
+    {
+        return Ok(connection);
+    }
+    Ok(direct?)
+}
+
+/// `host`, with another host as its bastion.
+fn behind(bastion: &Host, host: &Host) -> Host {
+    let ssh = &bastion.ssh;
+    let mut jump = String::from_iter(ssh.bastion.iter().map(|it| format!("{it},")));
+    jump.extend(ssh.user.iter().map(|it| format!("{it}@")));
+    jump += &format!("[{}]", ssh.address_or(bastion.address));
+    jump.extend(ssh.port.iter().map(|it| format!(":{it}")));
+    let mut host = host.clone();
+    host.ssh.bastion = Some(jump);
+    host
 }
 
 /// Authorizes the broker's key, unless the file names another one for this host. Returns the host's keys.

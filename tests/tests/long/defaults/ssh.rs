@@ -30,6 +30,17 @@ pub(super) fn only_the_broker_reaches_ssh(installation: &Installation) {
     ));
 }
 
+/// The operator's machine is no broker, and `platform adopt` needs the operator's own login.
+pub(super) fn the_operator_logs_in_through_the_broker(installation: &Installation) {
+    let site = &installation.platform.site;
+    let ssh = SocketAddr::new(installation.host().host().v4, 22);
+    assert!(knock::is_shut(&site.fleet.client.namespace, ssh));
+    let output = site.provision(&["platform", "adopt", installation.host], 0);
+    let output = output.unwrap();
+    let said = output.stdout + &output.stderr;
+    assert!(said.contains("already has its record"), "{said}");
+}
+
 /// The only edge host is lost. The cluster has never heard of its successor's address.
 pub(super) fn a_restore_on_a_new_address_takes_the_cluster_over(installation: &mut Installation) {
     let ssh = SocketAddr::new(installation.host().host().v4, 22);
