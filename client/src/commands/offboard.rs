@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use reqwest::Method;
-use tenant_api::{ApiTokens, Clusters, Credentials, State};
+use tenant_api::{ApiTokens, Clusters, Credentials, State, Summary};
 
 use super::Account;
 use crate::output::{one_line, progress};
@@ -12,12 +12,13 @@ impl Account {
     pub(super) fn offboard(&self, person: &str, yes: bool) -> Result<()> {
         let ApiTokens { mut tokens } = self.api.get(&["accounts", &self.name, "tokens"])?;
         tokens.retain(|it| it.created_by.eq_ignore_ascii_case(person));
-        let credentials = self.credentials_of(person)?;
+        let (credentials, unread) = self.credentials_of(person)?;
         let mut lost = Vec::from_iter(tokens.iter().map(|it| format!("the API token {}", it.name)));
         let of_tokens = tokens.iter().flat_map(|it| it.credentials.clone());
         let names = of_tokens.chain(credentials.iter().map(|it| it.join("/")));
         lost.extend(names.map(|it| format!("the credential {it}")));
         if lost.is_empty() {
+            unread?;
             progress(&one_line(&format!(
                 "The account has no API token or credential whose creator is {person}."
             )));
@@ -35,21 +36,31 @@ impl Account {
         }));
         results.into_iter().collect::<Result<()>>()?;
         progress(&one_line(&format!("Revoked {lost}.")));
-        Ok(())
+        unread
     }
 
-    /// The cluster and the name of each credential that a person has created.
-    fn credentials_of(&self, person: &str) -> Result<Vec<[String; 2]>> {
+    /// The cluster and the name of each credential that a person has created, and the error of a cluster that did not list them.
+    fn credentials_of(&self, person: &str) -> Result<(Vec<[String; 2]>, Result<()>)> {
         let Clusters { clusters, .. } = self.get(&[])?;
-        let mut found = Vec::new();
-        for cluster in clusters.iter().filter(|it| it.state != State::Deleted) {
-            let Credentials { credentials } = self.get(&[&cluster.name, "credentials"])?;
+        let (mut found, mut unread) = (Vec::new(), Ok(()));
+        let exists = |it: &&Summary| it.state != State::Deleted && it.state != State::Failed;
+        for cluster in clusters.iter().filter(exists) {
+            let credentials = match self.get(&[&cluster.name, "credentials"]) {
+                Ok(Credentials { credentials }) => credentials,
+                Err(error) => {
+                    unread = Err(error.context(format!(
+                        "the credentials of the cluster {} could not be listed, so run this command again",
+                        cluster.name
+                    )));
+                    continue;
+                }
+            };
             let own = credentials.into_iter().filter(|it| {
                 let creator = it.created_by.as_ref();
                 creator.is_some_and(|it| it.eq_ignore_ascii_case(person))
             });
             found.extend(own.map(|it| [cluster.name.clone(), it.name]));
         }
-        Ok(found)
+        Ok((found, unread))
     }
 }
