@@ -82,7 +82,7 @@ declare_mapping! {
         /// Whether the account orders for many tenants, as Cloud Foundry does: each order's `organization_guid` is then its tenant.
         /// Default: false, unless the account has no `tenant`, and is named `cloud-foundry` or already has clusters of organizations with GUIDs.
         pub marketplace: Option<bool> = optional(Boolean),
-        /// Reject its password. Its clusters, bindings and groups keep working.
+        /// Reject its password, and also its API tokens unless it has `admins`. Its clusters, bindings and groups keep working.
         pub locked: bool = defaulted(Boolean, json!(false)),
         /// Groups at the `broker.oidc` provider whose members can do everything with this account's clusters.
         pub admins: Vec<String> = defaulted(groups(), json!([])),

@@ -1,6 +1,6 @@
 //! What becomes of the credentials and API tokens of a person who leaves, with a real OIDC provider.
 
-use harness::broker::{Broker, Client, Machine, VERIFIER, until};
+use harness::broker::{Broker, Client, Machine, VERIFIER, Verb, until};
 use serde_json::{Value, json};
 
 const SHOP: &str = "accounts/acme/clusters/shop";
@@ -89,7 +89,35 @@ fn what_a_person_has_created_ends_with_their_rights_but_not_with_their_session()
     provider.remove_user("dan").unwrap();
     let machine = Machine::logged_in(&broker);
     machine.ok("gatehouse credential create shop own --output own");
+    let failing = broker.world.fail(Verb::Apply, "", "step");
+    machine.fails("gatehouse create broken", "failed");
+    drop(failing);
     machine.ok("gatehouse offboard Dan@example.org --yes");
     until_credentials_are(&owner, &["own"]);
     assert_eq!(status(&of_dan), 401);
+}
+
+#[test]
+fn a_locked_account_has_no_access_unless_people_administer_it() {
+    let broker = Broker::start(json!({}));
+    let _provider = broker.with_provider(&broker.address().to_string(), "1s");
+    let configure = |is_locked: bool, admins: &[&str]| {
+        let account = json!({"name": "acme", "password_file": "password", "locked": is_locked, "admins": admins});
+        broker.configure(json!({"accounts": [account]}));
+        broker.restart();
+    };
+    configure(false, &[]);
+    let owner = broker.log_in("acme");
+    let pipeline = broker.with_api_token(&owner, "ci", &json!({"role": "admin"}));
+    for (is_locked, admins, expected) in [
+        (true, &[][..], [401, 401]),
+        (true, &["acme-admins"], [401, 200]),
+        // A session that has ended stays ended.
+        (false, &[], [401, 200]),
+    ] {
+        configure(is_locked, admins);
+        let clients = [&owner, &pipeline];
+        clients.iter().for_each(|it| it.disconnect());
+        assert_eq!(clients.map(status), expected, "{is_locked} {admins:?}");
+    }
 }

@@ -31,7 +31,8 @@ impl Accounts {
     pub(crate) fn load(accounts: &[Account]) -> Result<Self> {
         let mut loaded = BTreeMap::new();
         for account in accounts {
-            let password = account.password_file.as_deref().map(read_password);
+            let file = account.password_file.as_deref();
+            let password = file.filter(|_| !account.locked).map(read_password);
             let mut account = account.clone();
             // Only the operator names accounts, so no customer can claim this.
             if account.name == "cloud-foundry" && account.tenant.is_none() {

@@ -164,6 +164,8 @@ impl Logins {
         };
         let account = self.accounts.all().find(|it| it.name == account);
         let account = account
+            // With `admins`, the lock only replaces the password with their logins.
+            .filter(|it| !it.locked || !it.admins.is_empty())
             .filter(|_| check_label(name).is_ok())
             .ok_or(LoginError::NoApiToken)?;
         let key = keys::api_token(&account.name, name);

@@ -228,6 +228,10 @@ fn config(platform: &Platform, host: &Host) -> Value {
         if let Some(marketplace) = it.marketplace {
             account["marketplace"] = json!(marketplace);
         }
+        // The broker of an older bundle rejects the field.
+        if it.locked && platform.source.has_patches {
+            account["locked"] = json!(true);
+        }
         for (field, groups) in [
             ("admins", &it.admins),
             ("viewers", &it.viewers),
