@@ -33,12 +33,12 @@ struct Installation {
 }
 
 impl Installation {
-    /// The hosts accept passwords for SSH, as cloud-init leaves them if the image has one.
+    /// The hosts accept passwords for SSH, as cloud-init leaves them if the image has one, and also in a `Match` block.
     fn install(site: Site) -> Result<Self> {
         for host in &site.hosts {
             host.write(
                 "/etc/ssh/sshd_config.d/50-cloud-init.conf",
-                b"PasswordAuthentication yes\n",
+                b"PasswordAuthentication yes\nMatch Address 0.0.0.0/0\nPasswordAuthentication yes\n",
                 0o644,
             )?;
             host.succeed(&["systemctl", "try-reload-or-restart", "ssh"])?;

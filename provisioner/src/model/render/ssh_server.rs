@@ -9,7 +9,9 @@ use super::{Context, empty, text};
 
 /// sshd takes the first value of each setting, and cloud-init's file starts with 50.
 pub(crate) const SSHD_CONFIG: &str = "/etc/ssh/sshd_config.d/10-gatehouse.conf";
-pub(crate) const KEYS_ONLY: &str = "PasswordAuthentication no\nKbdInteractiveAuthentication no\n";
+/// A setting outside a `Match` block would yield to every later block.
+pub(crate) const KEYS_ONLY: &str =
+    "Match all\nPasswordAuthentication no\nKbdInteractiveAuthentication no\n";
 /// Open connections stay. With socket activation no server may be running, and the next one reads the file.
 pub(crate) const RELOAD: &str = "! systemctl --quiet is-active ssh || systemctl reload ssh";
 
