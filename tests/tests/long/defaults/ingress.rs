@@ -54,7 +54,8 @@ pub(super) fn a_prefix_matches_whole_segments(installation: &Installation) {
             .parse::<u16>()
             .expect(&response)
     };
-    wait::until_true("the Ingress", || status("/") == 200).unwrap();
+    // Just after a reload, NGINX's old workers still respond with 404.
+    wait::until_true("the Ingress", || (0..20).all(|_| status("/") == 200)).unwrap();
     for path in [
         "/cart",
         "/cart/",
@@ -64,7 +65,8 @@ pub(super) fn a_prefix_matches_whole_segments(installation: &Installation) {
         "/blog/1",
         "/news/1",
     ] {
-        assert!(status(path) >= 500, "{path}");
+        let status = status(path);
+        assert!(status >= 500, "{path}: {status}");
     }
     for path in [
         "/cartoon",
