@@ -15,6 +15,8 @@ mod pass;
 pub(crate) mod points;
 mod quota;
 mod record;
+#[cfg(test)]
+mod released;
 mod repository;
 pub(crate) mod restores;
 mod retention;

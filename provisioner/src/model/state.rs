@@ -11,7 +11,7 @@ pub(crate) mod nodes;
 pub(crate) mod records;
 pub(crate) mod registry;
 #[cfg(test)]
-mod released;
+pub(crate) mod released;
 mod requests;
 mod scheduling;
 mod volumes;

@@ -10,7 +10,7 @@ use crate::model::render::platform;
 use crate::model::stack::mutual_tls::{MutualTls, Stage};
 
 /// Reads a file as today's type, and checks that writing it again would keep every field.
-fn read<T: DeserializeOwned + Serialize>(name: &str) -> T {
+pub(crate) fn read<T: DeserializeOwned + Serialize>(name: &str) -> T {
     let file = format!("{}/../tests/released/{name}", env!("CARGO_MANIFEST_DIR"));
     let bytes = std::fs::read(file).unwrap();
     let stored: Value = serde_json::from_slice(&bytes).unwrap();
@@ -60,4 +60,10 @@ fn the_state_of_a_platform_is_read() {
             host_count
         );
     }
+}
+
+#[test]
+fn the_state_of_a_platform_after_a_rotation_is_read() {
+    let record: platform::Record = read("073c4ee1/hosts/edge-1/platform.json");
+    assert_eq!(record.secrets_serial, 1_799_415_380);
 }

@@ -86,6 +86,12 @@ mod tests {
 
     const KEEP: Duration = Duration::from_secs(14 * DAY_SECONDS);
 
+    #[test]
+    fn a_released_ledger_of_a_replaced_repository_is_read() {
+        let ledger: Ledger = crate::model::state::released::read("073c4ee1/backup/ledger.json");
+        assert_eq!(ledger.last_replacement(), Some(1_799_415_382));
+    }
+
     fn add_hours(ledger: &mut Ledger, hours: impl IntoIterator<Item = u64>) {
         ledger.snapshots.extend(
             hours
