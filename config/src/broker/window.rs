@@ -50,7 +50,9 @@ impl WindowChoice {
     pub fn parse(text: &str) -> Result<Self, InvalidValue> {
         match text.trim().eq_ignore_ascii_case(NEVER) {
             true => Ok(Self::Never),
-            false => Window::parse(text).map(Self::Within),
+            false => Window::parse(text).map(Self::Within).map_err(|it| {
+                it.help("write days and times in UTC, as in `Sat,Sun 22:00-04:00`, or `never`")
+            }),
         }
     }
 

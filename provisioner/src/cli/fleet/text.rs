@@ -221,7 +221,11 @@ pub(super) fn details(details: &Details) -> String {
         ),
         (
             "Patches:",
-            details.patch_window.map(|it| format!("{it} UTC")),
+            Some(
+                details
+                    .patch_window
+                    .map_or("not scheduled".to_owned(), |it| format!("{it} UTC")),
+            ),
         ),
         ("Checked:", details.checked.map(|it| relative(it, now))),
         ("Certificates:", cluster.certificate_days.map(expiry)),
