@@ -44,21 +44,19 @@ impl DefaultDeny {
         let routers: Vec<IpRange> = policy.routers.values().flatten().copied().collect();
         let mut open = inbound.openings();
         open.push(tcp("routers", &inbound.router_ports, &routers));
-        let segments = Protocol::ALL.into_iter().flat_map(|protocol| {
-            let screened = inbound.deny_list_ports(protocol);
-            segments(&open, protocol)
+        let screened = Protocol::ALL.map(|it| (it, inbound.deny_list_ports(it)));
+        let segments = screened.iter().flat_map(|(protocol, screened)| {
+            segments(&open, *protocol)
                 .into_iter()
-                .map(move |(ports, sources)| {
-                    let is_screened = screened
-                        .iter()
-                        .any(|it| it.first <= ports.last && ports.first <= it.last);
-                    let flag = if is_screened { HAS_DENY_LIST } else { 0 };
-                    (transport(protocol), ports, sources, flag)
-                })
+                .map(move |(ports, sources)| (transport(*protocol), ports, sources, screened))
         });
         let mut openings = BTreeMap::new();
-        for ((transport, ports, sources, flag), group) in segments.zip(1..HAS_DENY_LIST) {
+        for ((transport, ports, sources, screened), group) in segments.zip(1..HAS_DENY_LIST) {
             for port in ports.first..=ports.last {
+                // A spared port can lie inside a segment.
+                let next = screened.get(screened.partition_point(|it| it.last < port));
+                let is_screened = next.is_some_and(|it| it.first <= port);
+                let flag = if is_screened { HAS_DENY_LIST } else { 0 };
                 let (index, shift) = opening_place(transport, port);
                 *openings.entry(index).or_default() |= u64::from(group | flag) << shift;
             }
