@@ -15,7 +15,11 @@ cp netrc old
 old_token() {
     router registry token list --registry "https://$(address "$1"):8444" --ca ca.crt --token-file old/etc/gatehouse/operator.token
 }
-old_ssh_key() { ssh -F /dev/null -oStrictHostKeyChecking=no -oUserKnownHostsFile=/dev/null -oBatchMode=yes -i old/etc/gatehouse/secrets/ssh/current "$(address "$1")" echo in; }
+# A cluster's host admits SSH only from a broker.
+old_ssh_key() {
+    ssh -F /dev/null -oStrictHostKeyChecking=no -oUserKnownHostsFile=/dev/null -oBatchMode=yes -oProxyCommand='ssh -W %h:%p edge-1' \
+        -i old/etc/gatehouse/secrets/ssh/current "$(address "$1")" echo in
+}
 old_password() { curl -fsS --netrc-file old/netrc -H 'X-Broker-API-Version: 2.17' --resolve "broker.k8s.example.org:443:$(address "$1")" https://broker.k8s.example.org/v2/catalog; }
 old_etcd_certificate() {
     ssh edge-2 /opt/gatehouse/bin/etcdctl --endpoints https://127.0.0.1:2379 --cacert /etc/etcd/pki/ca.crt \
