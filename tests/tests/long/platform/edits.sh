@@ -4,6 +4,8 @@ edit() { sed "$1" platform.yaml >edited.yaml; }
 apply_edited() { provisioner platform apply --file edited.yaml --yes "$@"; }
 
 POOL='host-1 spare'
+# By default, the firewall would keep a replaced broker out before the agent can reject it.
+CLUSTER=', firewall: {ssh_from: [10.77.0.0/24]}'
 describe edge-1
 echo 'accounts: [{name: admin}, {name: idle}]' >>platform.yaml
 apply
