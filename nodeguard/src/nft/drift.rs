@@ -96,6 +96,7 @@ fn sets(ruleset: &Ruleset, picture: &Picture, is_lenient: bool, what: &mut Vec<S
             }
             // What is remembered comes and goes.
             Some(_) if set.memory.is_some() => {}
+            Some(_) if picture.unread.contains(&name) => {}
             Some((_, elements)) => what.extend(element_drift(set, elements)),
         }
     }

@@ -23,15 +23,18 @@ pub(super) struct Picture {
     pub(super) chains: Vec<SeenChain>,
     pub(super) rules: Vec<SeenRule>,
     pub(super) sets: Vec<(SeenSet, Vec<SeenElement>)>,
+    /// The sets whose elements were not read.
+    pub(super) unread: Vec<&'static str>,
     pub(super) objects: Vec<SeenObject>,
 }
 
 impl Picture {
-    pub(super) fn take(channel: &mut Channel) -> Result<Self, NftError> {
+    pub(super) fn take(channel: &mut Channel, unread: &[&'static str]) -> Result<Self, NftError> {
         let mut last = None;
         for _ in 0..ATTEMPTS {
             let mut picture = Self {
                 generation: generation(channel)?,
+                unread: unread.to_vec(),
                 ..Self::default()
             };
             match picture.fill(channel) {
@@ -73,7 +76,9 @@ impl Picture {
             },
         )?;
         for (set, elements) in &mut self.sets {
-            steady &= elements_of(channel, &set.name, elements)?;
+            if !self.unread.contains(&set.name.as_str()) {
+                steady &= elements_of(channel, &set.name, elements)?;
+            }
         }
         steady &= objects(channel, &mut self.objects)?;
         Ok(steady)

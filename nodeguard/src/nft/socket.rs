@@ -57,6 +57,8 @@ pub struct Nft {
     flags: Flags,
     /// The generation at which the table was found to be as meant.
     intact_at: Option<u32>,
+    /// The generation up to which nobody else has changed the table since it was written or read whole.
+    untouched_at: Option<u32>,
     /// Whether [`Nft::sweep_flows`] is due: at the start, and after each change of the table.
     needs_sweep: bool,
 }
@@ -86,6 +88,7 @@ impl Nft {
             queries,
             flags,
             intact_at: None,
+            untouched_at: None,
             needs_sweep: true,
         })
     }
@@ -126,7 +129,15 @@ impl Nft {
         if let Err(error) = self.send_forerunners(ruleset) {
             tracing::debug!(%error, "replacing the old table without temporary copies of its first chains");
         }
-        let replaced = self.commit(&netlink::replacement(ruleset, self.flags));
+        let batch = netlink::replacement(ruleset, self.flags);
+        // Whatever others have done before is replaced.
+        let before = self
+            .untouched_at
+            .replace(picture::generation(&mut self.queries)?);
+        let replaced = self.commit(&batch);
+        if replaced.is_err() {
+            self.untouched_at = before;
+        }
         if replaced.is_err()
             && let Ok((chains, _)) = picture::judgement(&mut self.queries)
             && let Some(batch) = dismissal(&chains)
@@ -202,20 +213,32 @@ impl Nft {
 
     /// Whether the table is what it was made to be by the last [`Nft::replace`] or
     /// [`Nft::update`]. Costs one question if nothing at all has changed in nftables since the
-    /// last look, and else the reading of the whole table.
+    /// last look, and else the reading of the table. The kernel takes quadratic time to list a set, so large ones are read only if
+    /// somebody else may have changed them.
     ///
     /// # Errors
     /// If the kernel cannot be asked.
     pub fn check(&mut self, ruleset: &Ruleset) -> Result<Integrity, NftError> {
-        if self.intact_at == Some(picture::generation(&mut self.queries)?) {
+        let generation = picture::generation(&mut self.queries)?;
+        if self.intact_at == Some(generation) {
             return Ok(Integrity::Intact);
         }
         self.intact_at = None;
-        let picture = Picture::take(&mut self.queries)?;
+        let is_untouched = self.is_untouched(generation);
+        let large = ruleset
+            .sets
+            .iter()
+            .filter(|it| is_untouched && it.elements.len() > MOST_ELEMENTS);
+        let picture = Picture::take(&mut self.queries, &Vec::from_iter(large.map(|it| it.name)))?;
+        // Another program may have written between the two questions.
+        if is_untouched && !self.is_untouched(picture.generation) {
+            return self.check(ruleset);
+        }
         let owner = self.is_exclusive().then(|| self.owner.port());
         match (Integrity::of(ruleset, &picture, owner), picture.steady) {
             (Integrity::Intact, steady) => {
                 self.intact_at = steady.then_some(picture.generation);
+                self.untouched_at = self.intact_at.or(self.untouched_at);
                 Ok(Integrity::Intact)
             }
             (drifted, true) => Ok(drifted),
@@ -238,7 +261,7 @@ impl Nft {
     /// # Errors
     /// If the kernel cannot be asked.
     pub fn look(&mut self, ruleset: &Ruleset) -> Result<Integrity, NftError> {
-        let mut picture = Picture::take(&mut self.queries)?;
+        let mut picture = Picture::take(&mut self.queries, &[])?;
         if let Some(table) = &mut picture.table {
             (table.owner, table.flags) = (None, 0);
         }
@@ -276,7 +299,12 @@ impl Nft {
     fn commit(&mut self, batch: &Batch) -> Result<(), NftError> {
         self.needs_sweep = true;
         self.intact_at = None;
+        let before = picture::generation(&mut self.queries)?;
         let result = self.owner.transact(batch, Mode::Commit);
+        // Each transaction counts one generation, so a later one shows that another program has written too.
+        if result.is_ok() && self.is_untouched(before) {
+            self.untouched_at = Some(before.wrapping_add(1));
+        }
         if let Err(NftError::Refused { error, .. }) = &result
             && is_not_permitted(error)
             && let Some(seen) = picture::our_table(&mut self.queries)?
@@ -286,6 +314,12 @@ impl Nft {
             return Err(NftError::OwnedByAnother { port });
         }
         result
+    }
+
+    /// Whether nobody else can have changed the table up to this generation.
+    fn is_untouched(&self, generation: u32) -> bool {
+        self.untouched_at
+            .is_some_and(|it| it == generation || self.is_exclusive())
     }
 
     /// Whether the table is ours in effect: another socket of ours, which to the kernel is a
