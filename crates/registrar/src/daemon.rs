@@ -19,6 +19,7 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep_until, timeout};
 
 use super::check::{CheckError, repeat};
+use super::health::CheckResult;
 use super::load::{Loaded, read};
 use super::page::{label, numbers, respond};
 use super::registries::Registries;
@@ -279,7 +280,7 @@ impl Registrar {
         if generation != self.generation {
             return;
         }
-        let changed = self.state.checked(route, result.is_ok());
+        let changed = self.state.checked(route, CheckResult::of(&result));
         tell::checked(&self.state.routes()[route], &result, changed);
     }
 

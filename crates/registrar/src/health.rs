@@ -2,6 +2,8 @@
 
 use config::registrar::Check;
 
+use crate::check::CheckError;
+
 /// Whether a route's endpoint is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -17,6 +19,36 @@ pub enum Health {
         /// Checks that have succeeded in a row since the last failure; fewer than it takes.
         succeeded: u32,
     },
+}
+
+/// How one check has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckResult {
+    /// The endpoint is healthy.
+    Passed,
+    /// The endpoint is down, or has reported a fault.
+    Failed,
+    /// The endpoint may be only slow.
+    TimedOut,
+}
+
+impl CheckResult {
+    /// That of a check that has returned.
+    #[must_use]
+    pub fn of(result: &Result<(), CheckError>) -> Self {
+        match result {
+            Ok(()) => Self::Passed,
+            Err(CheckError::Timeout(_)) => Self::TimedOut,
+            Err(_) => Self::Failed,
+        }
+    }
+}
+
+#[cfg(test)]
+impl From<bool> for CheckResult {
+    fn from(success: bool) -> Self {
+        if success { Self::Passed } else { Self::Failed }
+    }
 }
 
 impl Health {
@@ -39,7 +71,7 @@ impl Health {
         }
     }
 
-    /// Whether the route is to be announced.
+    /// Whether the endpoint is to get its share of requests.
     #[must_use]
     pub fn is_healthy(self) -> bool {
         matches!(self, Self::Healthy { .. })

@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::check::check;
+use super::health::CheckResult;
 use super::load::Loaded;
 use super::registries::Registries;
 use super::state::{Action, Note, State};
@@ -57,7 +58,7 @@ pub async fn once(loaded: &Loaded) -> Report {
         checks.spawn(async move { (route, check(&wanted.check, wanted.route.endpoint).await) });
     }
     for (route, result) in checks.join_all().await {
-        state.checked(route, result.is_ok());
+        state.checked(route, CheckResult::of(&result));
         failures[route] = result.err().map(|error| error.to_string());
     }
     let (mut registry, mut errors) = (None, Vec::new());

@@ -15,6 +15,7 @@ mod types;
 
 use std::time::{Duration, Instant};
 
+use super::health::CheckResult;
 use super::schedule::{LONGEST_CALL, LONGEST_PAUSE, jittered, pause, share};
 
 pub use routes::{Refusal, RouteState, Wanted};
@@ -46,6 +47,8 @@ pub struct State {
     routes: Routes,
     /// What stands in the registry; `None` when that is not known.
     held: Option<Set>,
+    /// The last resorts among what a registry has accepted last.
+    last_resorts: Set,
     /// What a registry has accepted last.
     accepted: Set,
     /// What may stand there besides: what calls have carried of which nobody knows whether they were
@@ -80,6 +83,7 @@ struct Flight {
     begun: Instant,
     registry: usize,
     set: Set,
+    last_resorts: Set,
 }
 
 #[derive(Debug, Default)]
@@ -108,6 +112,7 @@ impl State {
             settings,
             routes: Routes::new(wanted),
             held: None,
+            last_resorts: Set::new(),
             accepted: Set::new(),
             exposed: Set::new(),
             alive_until: None,
@@ -143,14 +148,14 @@ impl State {
     }
 
     /// A check of a route has ended. Tells whether that changes its health.
-    pub fn checked(&mut self, route: usize, success: bool) -> bool {
-        self.routes.checked(route, success)
+    pub fn checked(&mut self, route: usize, result: impl Into<CheckResult>) -> bool {
+        self.routes.checked(route, result.into())
     }
 
     /// What to do now. A call that it returns counts as begun.
     pub fn next(&mut self, now: Instant) -> Action {
         if let Some(flight) = &self.flight {
-            let outdated = !flight.set.is_subset(&self.routes.healthy());
+            let outdated = !flight.set.is_subset(&self.routes.usable());
             let until = flight.begun + PATIENCE;
             return match outdated {
                 false => Action::Wait(None),
@@ -189,7 +194,8 @@ impl State {
             }
         }
         let set = self.routes.announced();
-        let changed = self.held.as_ref() != Some(&set);
+        let changed =
+            self.held.as_ref() != Some(&set) || self.last_resorts != self.routes.last_resorts(&set);
         if changed || self.renew_at.is_some_and(|renew_at| renew_at <= now) {
             return match refused {
                 Some(refused) if refused.set.as_ref() == Some(&set) => Err(Some(refused.retry_at)),
@@ -238,6 +244,7 @@ impl State {
         self.flight = Some(Flight {
             begun: now,
             registry,
+            last_resorts: self.routes.last_resorts(&set),
             set,
         });
         Call {
@@ -301,7 +308,7 @@ impl State {
     fn doubt(&mut self, flight: &Flight) {
         self.uncertain = true;
         self.exposed.extend(&flight.set);
-        if self.held.as_ref() != Some(&flight.set) {
+        if self.held.as_ref() != Some(&flight.set) || self.last_resorts != flight.last_resorts {
             self.held = None;
         }
     }
@@ -311,6 +318,7 @@ impl State {
             begun,
             registry,
             set,
+            last_resorts,
         } = flight;
         let round = std::mem::take(&mut self.round);
         let recovered = round.failed > 0 || round.before > 0 || self.refused.is_some();
@@ -319,7 +327,8 @@ impl State {
         self.not_before = begun + GATHER;
         let uncertain = std::mem::take(&mut self.uncertain);
         self.routes.accept(&set);
-        let new = self.held.as_ref() != Some(&set);
+        let new = self.held.as_ref() != Some(&set) || self.last_resorts != last_resorts;
+        self.last_resorts = last_resorts;
         let routes = set.len();
         self.held = Some(set.clone());
         self.accepted = set;

@@ -47,6 +47,9 @@ pub fn checked(route: &RouteState, result: &Result<(), CheckError>, changed: boo
     match result {
         Ok(()) if changed => tracing::info!(host, %endpoint, "healthy"),
         Ok(()) => {}
+        Err(error) if changed && route.is_last_resort() => {
+            tracing::warn!(host, %endpoint, %error, "unhealthy: routers use it only while the route has no other endpoint");
+        }
         Err(error) if changed => tracing::warn!(host, %endpoint, %error, "unhealthy"),
         Err(error) => tracing::debug!(host, %endpoint, %error, "check failed"),
     }

@@ -132,7 +132,7 @@ pub struct Source {
     #[serde(flatten, deserialize_with = "RoutePolicy::deserialize_reported")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub policy: RoutePolicy,
-    /// Each endpoint's share of requests, 1 to 1000, by `address:port`. An endpoint that is not listed has 1.
+    /// Each endpoint's share of requests, 1 to 1000, by `address:port`. An endpoint that is not listed has 1, and a last resort has 0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, u16>)]
     pub weights: BTreeMap<SocketAddr, u16>,
@@ -216,10 +216,15 @@ pub struct AnnouncedRoute {
     #[serde(flatten)]
     #[schema(value_type = BTreeMap<String, String>)]
     pub policy: RoutePolicy,
-    /// The endpoint's share of requests. Default: 1.
+    /// The endpoint's share of requests. Default: 1. With 0, it gets requests only while all endpoints of the route have 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1, maximum = 1000)]
+    #[schema(minimum = 0, maximum = 1000)]
     pub weight: Option<u16>,
+}
+
+impl AnnouncedRoute {
+    /// The weight of an endpoint that is used only while its route has no other.
+    pub const LAST_RESORT: u16 = 0;
 }
 
 /// The result of an announcement.

@@ -205,6 +205,29 @@ fn a_route_comes_with_health_and_goes_without_and_with_sigterm() {
 }
 
 #[test]
+fn an_endpoint_whose_check_times_out_still_gets_requests() {
+    let scene = Scene::new("registrar-slow");
+    let (api, web) = (scene.edge.port(API), scene.edge.port(WEB));
+    let _backend = Backend::hanging(web).unwrap();
+    let write = |path| {
+        let check =
+            format!("{{kind: http, url: \"http://{web}{path}\", interval: 200ms, timeout: 200ms}}");
+        scene.write(&[api], &[(RULE, web, &check)]);
+    };
+    write("/");
+    let registrar = scene.start();
+    scene.wait_until_announced(true);
+    write("/hang");
+    wait::until_true("the registry to have the last resort", || {
+        let routes = scene.json(&["route", "list"]);
+        routes[0]["sources"][0]["weights"][web.to_string()] == 0
+    })
+    .unwrap();
+    assert!(registrar.log().contains("no other endpoint"));
+    assert_eq!(scene.status(), 200);
+}
+
+#[test]
 fn a_killed_registrar_is_outlived_by_its_time_to_live_and_no_longer() {
     let scene = Scene::new("registrar-killed");
     let _backend = Backend::answering(scene.edge.port(WEB), OK).unwrap();

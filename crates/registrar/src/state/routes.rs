@@ -8,7 +8,7 @@ use config::registrar::Check;
 use registry_client::types::{AnnouncedRoute, Announcement};
 
 use super::Note;
-use crate::health::Health;
+use crate::health::{CheckResult, Health};
 
 /// Routes, by their places in the configuration.
 pub(super) type Set = BTreeSet<usize>;
@@ -40,6 +40,10 @@ pub struct RouteState {
     pub wanted: Wanted,
     /// What its checks say.
     pub health: Health,
+    /// Whether it has been healthy at any time.
+    has_served: bool,
+    /// Whether its last failed check was a timeout.
+    has_timed_out: bool,
     /// Why the registry does not take it.
     pub refusal: Option<Refusal>,
     /// When to ask it again.
@@ -54,6 +58,8 @@ impl Routes {
         let unknown = |wanted| RouteState {
             wanted,
             health: Health::Unknown,
+            has_served: false,
+            has_timed_out: false,
             refusal: None,
             retry_at: None,
         };
@@ -81,18 +87,37 @@ impl Routes {
             route.health = known
                 .max_by_key(|health| health.is_healthy())
                 .unwrap_or(route.health);
+            let same_endpoint = before
+                .0
+                .iter()
+                .filter(|old| old.health_under(wanted).is_some());
+            for old in same_endpoint {
+                route.has_served |= old.has_served;
+                route.has_timed_out |= old.has_timed_out;
+            }
         }
         same
     }
 
     /// Tells whether the result changes the route's health.
-    pub(super) fn checked(&mut self, route: usize, success: bool) -> bool {
+    pub(super) fn checked(&mut self, route: usize, result: CheckResult) -> bool {
         let Some(route) = self.0.get_mut(route) else {
             return false;
         };
-        let before = route.health;
-        route.health = before.after(success, &route.wanted.check);
-        before == Health::Unknown || before.is_healthy() != route.health.is_healthy()
+        let (before, was_last_resort) = (route.health, route.is_last_resort());
+        route.health = before.after(result == CheckResult::Passed, &route.wanted.check);
+        route.has_served |= route.health.is_healthy();
+        if result != CheckResult::Passed {
+            route.has_timed_out = result == CheckResult::TimedOut;
+        }
+        let has_other_weight = was_last_resort != route.is_last_resort();
+        if has_other_weight {
+            // The registry may have refused only the weight.
+            (route.refusal, route.retry_at) = (None, None);
+        }
+        before == Health::Unknown
+            || before.is_healthy() != route.health.is_healthy()
+            || has_other_weight
     }
 
     pub(super) fn any_unknown(&self) -> bool {
@@ -106,26 +131,32 @@ impl Routes {
         timeouts.map(|route| route.wanted.check.timeout).max()
     }
 
-    pub(super) fn healthy(&self) -> Set {
-        self.those(|route| route.health.is_healthy())
+    /// The routes that are healthy, or a last resort.
+    pub(super) fn usable(&self) -> Set {
+        self.those(RouteState::is_usable)
     }
 
-    /// What is to be announced: healthy, and not refused.
+    /// Those of `set` that are a last resort.
+    pub(super) fn last_resorts(&self, set: &Set) -> Set {
+        &self.those(RouteState::is_last_resort) & set
+    }
+
+    /// What is to be announced: usable, and not refused.
     pub(super) fn announced(&self) -> Set {
-        self.those(|route| route.health.is_healthy() && route.refusal.is_none())
+        self.those(|route| route.is_usable() && route.refusal.is_none())
     }
 
-    /// Healthy routes that were refused and may be asked for again.
+    /// Usable routes that were refused and may be asked for again.
     pub(super) fn due_again(&self, now: Instant) -> Set {
         self.those(|route| {
-            route.health.is_healthy() && route.retry_at.is_some_and(|retry_at| retry_at <= now)
+            route.is_usable() && route.retry_at.is_some_and(|retry_at| retry_at <= now)
         })
     }
 
     /// When the next refused route may be asked for again.
     pub(super) fn next_retry(&self) -> Option<Instant> {
-        let healthy = self.0.iter().filter(|route| route.health.is_healthy());
-        healthy.filter_map(|route| route.retry_at).min()
+        let usable = self.0.iter().filter(|route| route.is_usable());
+        usable.filter_map(|route| route.retry_at).min()
     }
 
     /// Those of `set` that have this host rule.
@@ -161,7 +192,13 @@ impl Routes {
 
     /// What is sent for a set; `None` for an empty one.
     pub(super) fn announcement(&self, set: &Set, ttl: Duration) -> Option<Announcement> {
-        let route = |index: &usize| self.0[*index].wanted.route.clone();
+        let route = |index: &usize| {
+            let mut route = self.0[*index].wanted.route.clone();
+            if self.0[*index].is_last_resort() {
+                route.weight = Some(AnnouncedRoute::LAST_RESORT);
+            }
+            route
+        };
         (!set.is_empty()).then(|| Announcement {
             ttl: u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX),
             routes: set.iter().map(route).collect(),
@@ -178,6 +215,17 @@ impl Routes {
 }
 
 impl RouteState {
+    /// Whether it has served before and now only times out. A slow endpoint is better than none, so it stays announced, and routers
+    /// use it while the route has no other.
+    #[must_use]
+    pub fn is_last_resort(&self) -> bool {
+        !self.health.is_healthy() && self.has_served && self.has_timed_out
+    }
+
+    fn is_usable(&self) -> bool {
+        self.health.is_healthy() || self.is_last_resort()
+    }
+
     /// What is known of a route that is wanted now from what this one's checks have said; `None` if
     /// that is nothing.
     ///

@@ -630,3 +630,28 @@ fn a_withdrawal_does_not_wait_long_for_a_registry_while_there_is_another() {
     bench.pass(5_000);
     assert_ne!(bench.call().deadline, short, "nothing is to be withdrawn");
 }
+
+#[test]
+fn an_endpoint_that_only_times_out_stays_announced_as_a_last_resort() {
+    let mut bench = Bench::announced(1, 1);
+    let mut weight_after = |result: CheckResult, outcome| {
+        bench.pass(1000);
+        assert!(bench.state.checked(0, result));
+        let sent = bench.call().announcement;
+        bench.answer(outcome);
+        sent.map(|it| it.routes[0].weight)
+    };
+    assert_eq!(weight_after(CheckResult::TimedOut, ACCEPTED), Some(Some(0)));
+    assert_eq!(weight_after(CheckResult::Failed, ACCEPTED), None);
+    // A registry that rejects the weight must not delay the recovery.
+    let refused = Outcome::Refused(refusal(Some("r0.example.org")));
+    assert_eq!(weight_after(CheckResult::TimedOut, refused), Some(Some(0)));
+    assert_eq!(weight_after(CheckResult::Passed, ACCEPTED), Some(None));
+}
+
+#[test]
+fn an_endpoint_that_has_never_served_is_no_last_resort() {
+    let mut bench = Bench::new(1, 1);
+    bench.state.checked(0, CheckResult::TimedOut);
+    assert_eq!(bench.call().announcement, None);
+}

@@ -302,11 +302,10 @@ fn announced(
     };
     shared(&format!("{field}.shared"), &host, given.shared)?;
     let address = endpoint(&format!("{field}.endpoint"), given.endpoint)?;
-    let weights = weight(
-        &format!("{field}.weight"),
-        address,
-        given.weight.unwrap_or(1),
-    )?;
+    let weights = match given.weight.unwrap_or(1) {
+        AnnouncedRoute::LAST_RESORT => Some((address, AnnouncedRoute::LAST_RESORT)),
+        value => weight(&format!("{field}.weight"), address, value)?,
+    };
     let source = RouteSource {
         endpoints: vec![address],
         protocol: given.protocol,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use config::route::{HostMatch, RoutePolicy, UpstreamProtocol};
+use registry_client::types::AnnouncedRoute;
 
 use crate::keys::API_SOURCE;
 use crate::record::{RouteSource, Tls};
@@ -39,6 +40,7 @@ pub struct Source {
 /// Claims let no second tenant in; should one stand in the store all the same, it gets no traffic.
 /// Where sources differ in what is spoken, the larger group of endpoints serves (of equal ones the
 /// one that changed last) until the others follow: a tenant moves its instances one by one.
+/// An endpoint that is a last resort counts only while that group has no other.
 /// Protection is not decided by majority: one passthrough source makes the route passthrough, and a
 /// client must be in the allow list of every source that has one.
 pub fn resolve(host: &HostMatch, sources: &[Source]) -> Option<RegistryRoute> {
@@ -82,6 +84,15 @@ pub(super) fn resolve_cached(
                 by_address.insert(*address, source);
             }
         }
+    }
+    let is_regular = |address: &SocketAddr, source: &Source| {
+        source.spec.weights.get(address) != Some(&AnnouncedRoute::LAST_RESORT)
+    };
+    if by_address
+        .iter()
+        .any(|(address, it)| is_regular(address, it))
+    {
+        by_address.retain(|address, it| is_regular(address, it));
     }
     let endpoint = |(address, source): (SocketAddr, &Source)| RegistryEndpoint {
         address,

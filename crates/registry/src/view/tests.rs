@@ -88,6 +88,23 @@ fn sources_of_one_tenant_add_up() {
 }
 
 #[test]
+fn a_last_resort_serves_only_while_its_route_has_no_other_endpoint() {
+    let name = "a.example.org";
+    let slow =
+        |address| format!(r#"{{"endpoints": ["{address}"], "weights": {{"{address}": 0}}}}"#);
+    let mut view = view(vec![
+        source(name, "acme", "m1", &slow("10.0.0.1:1"), 1),
+        source(name, "acme", "m2", &plain("10.0.0.2:1"), 2),
+    ]);
+    assert_eq!(addresses(&view, name), ["10.0.0.2:1"]);
+    put(
+        &mut view,
+        source(name, "acme", "m2", &slow("10.0.0.2:1"), 3),
+    );
+    assert_eq!(addresses(&view, name), ["10.0.0.1:1", "10.0.0.2:1"]);
+}
+
+#[test]
 fn a_second_tenant_in_the_store_gets_no_traffic() {
     let view = view(vec![
         source("a.x.org", "thief", "w1", &plain("10.6.6.6:1"), 7),
