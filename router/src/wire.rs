@@ -5,6 +5,7 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub mod dns;
 pub mod host;
 pub mod hpack;
 pub mod http1;

@@ -117,6 +117,17 @@ fn http3_streams() {
 }
 
 #[test]
+fn dns_queries() {
+    fn verdict(data: &[u8]) -> String {
+        match router::wire::dns::fuzz(data) {
+            true => "accepted".into(),
+            false => "refused-other".into(),
+        }
+    }
+    replay("dns_query", |data| drop(verdict(data)), verdict);
+}
+
+#[test]
 fn header_blocks() {
     let parse = |data: &[u8]| {
         router::wire::hpack::fuzz(data);

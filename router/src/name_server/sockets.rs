@@ -2,13 +2,16 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::io;
+use std::future::poll_fn;
+use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::time::Duration;
 
+use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, recvmmsg, sendmmsg};
 use socket2::{Domain, Socket, Type};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
@@ -16,6 +19,8 @@ use tokio::time::{sleep, timeout};
 use super::responder::Responder;
 use super::zone::{MAX_UDP_BYTES, Transport};
 
+/// Datagrams in one system call.
+const BATCH: usize = 32;
 /// For one query and its response. RFC 7766, section 6.2.3, recommends an idle timeout of a few seconds.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// For each listen address. A new connection beyond it replaces the oldest one of the source that has most.
@@ -48,17 +53,74 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> 
 }
 
 pub(super) async fn serve_udp(socket: UdpSocket, responder: Rc<Responder>) -> Infallible {
-    let mut buffer = [0; MAX_UDP_BYTES as usize];
+    let mut batch = Batch::new();
     loop {
-        let Ok((length, source)) = socket.recv_from(&mut buffer).await else {
-            sleep(ERROR_PAUSE).await;
-            continue;
+        // Unlike `readable`, this lets the thread's other tasks run during a flood.
+        let served = match poll_fn(|cx| socket.poll_recv_ready(cx)).await {
+            Ok(()) => socket.try_io(Interest::READABLE, || batch.serve(&socket, &responder)),
+            Err(error) => Err(error),
         };
-        if let Some(response) = responder.respond_over_udp(&buffer[..length], source.ip()) {
-            // A resolver repeats a query whose response is lost.
-            let _ = socket.send_to(&response, source).await;
+        if served.is_err_and(|it| it.kind() != io::ErrorKind::WouldBlock) {
+            sleep(ERROR_PAUSE).await;
         }
     }
+}
+
+/// Room for the datagrams of one system call.
+struct Batch {
+    queries: Box<[[u8; MAX_UDP_BYTES as usize]; BATCH]>,
+    received: MultiHeaders<SockaddrStorage>,
+    sent: MultiHeaders<SockaddrStorage>,
+    responses: Vec<Vec<u8>>,
+    clients: Vec<Option<SockaddrStorage>>,
+}
+
+impl Batch {
+    fn new() -> Self {
+        Self {
+            queries: Box::new([[0; _]; _]),
+            received: MultiHeaders::preallocate(BATCH, None),
+            sent: MultiHeaders::preallocate(BATCH, None),
+            responses: Vec::new(),
+            clients: Vec::new(),
+        }
+    }
+
+    /// Answers the waiting queries. `WouldBlock` means that no more are waiting.
+    fn serve(&mut self, socket: &UdpSocket, responder: &Responder) -> io::Result<()> {
+        let (socket, flags) = (socket.as_raw_fd(), MsgFlags::empty());
+        let mut buffers = self.queries.each_mut().map(|it| [IoSliceMut::new(it)]);
+        let mut count = 0;
+        self.responses.clear();
+        self.clients.clear();
+        for datagram in recvmmsg(socket, &mut self.received, &mut buffers, flags, None)? {
+            count += 1;
+            let query = datagram.iovs().next().unwrap_or_default();
+            let source = datagram.address.as_ref().and_then(ip_of);
+            if let Some(response) = source.and_then(|it| responder.respond_over_udp(query, it)) {
+                self.responses.push(response);
+                self.clients.push(datagram.address);
+            }
+        }
+        let slices = Vec::from_iter(self.responses.iter().map(|it| [IoSlice::new(it)]));
+        let mut done = 0;
+        while done < slices.len() {
+            let (slices, clients) = (&slices[done..], &self.clients[done..]);
+            let sent = sendmmsg(socket, &mut self.sent, slices, clients, [], flags);
+            // The call stops at a response that cannot be sent. That one is dropped, and its resolver repeats the query.
+            done += sent.map_or(1, Iterator::count);
+        }
+        // A short batch has emptied the socket, so another system call is not needed to learn that.
+        match count {
+            BATCH => Ok(()),
+            _ => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+}
+
+fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|it| it.ip().into());
+    v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
 }
 
 pub(super) async fn serve_tcp(listener: TcpListener, responder: Rc<Responder>) -> Infallible {

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 pub(super) mod tests;
+mod wildcard;
 
 use std::net::IpAddr;
 
@@ -16,6 +17,7 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_resolver::proto::serialize::binary::BinDecodable;
 use registry_client::hex::to_hex;
 
+use self::wildcard::Wildcard;
 use crate::observe::name_server::QueryOutcome;
 use crate::tls::Challenges;
 
@@ -69,6 +71,7 @@ pub(super) struct Zone {
     /// The operator's own records.
     added: Vec<(Name, RData)>,
     ttl: u32,
+    wildcard: Wildcard,
 }
 
 /// The TXT record for which `asker` queries the other routers. Its first label stands for the asker's name.
@@ -103,7 +106,9 @@ impl Zone {
             300,
         );
         let disabled = config.routers.iter().filter(|router| !router.enabled);
+        let ttl = u32::try_from(config.ttl.as_secs()).unwrap_or(DELEGATION_TTL);
         Ok(Self {
+            wildcard: Wildcard::new(&apex, name_servers.iter().map(|it| &it.0), &soa, ttl)?,
             readiness: Name::from_ascii(format!("_ready.{apex}"))?,
             disabled: disabled
                 .map(|router| readiness_name(config, router))
@@ -114,12 +119,22 @@ impl Zone {
             apex,
             soa,
             name_servers,
-            ttl: u32::try_from(config.ttl.as_secs()).unwrap_or(DELEGATION_TTL),
+            ttl,
         })
     }
 
     /// `None` for a message that must get no response, so that two servers cannot be made to answer each other.
     pub(super) fn respond(
+        &self,
+        message: &[u8],
+        transport: Transport,
+        state: &ZoneState<'_>,
+    ) -> Option<Response> {
+        let common = self.wildcard.respond(message, transport, state);
+        common.or_else(|| self.respond_to_any(message, transport, state))
+    }
+
+    fn respond_to_any(
         &self,
         message: &[u8],
         transport: Transport,

@@ -210,3 +210,44 @@ proptest! {
         }
     }
 }
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), cases: 4000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_wildcard_responds_as_the_general_code_does(
+        name in "([a-cA]{1,40}\\.){0,3}(a\\.ns\\.|x)?[kK]8s\\.example\\.org\\.",
+        kind in prop::sample::select(&[RecordType::A, RecordType::AAAA, RecordType::HTTPS]),
+        options in prop::option::of(prop::sample::select(vec![&b""[..], b"\0\x0a\0\x08cookie78", b"\0\x08\0\x07\0\x01\x18\0\xc0\0\x02"])),
+        transport in prop::sample::select(&[Transport::Udp, Transport::LimitedUdp, Transport::Tcp]),
+        rotation in 0..9_usize,
+        has_ipv6: bool,
+        edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
+    ) {
+        let mut bytes = query(&name, kind).to_vec().unwrap();
+        if let Some(options) = options {
+            bytes[11] = 1;
+            bytes.extend([0, 0, 41, 4, 208, 0, 0, 128, 0, 0, options.len() as u8]);
+            bytes.extend(options);
+        }
+        let is_below_apex = name.to_lowercase().ends_with(".k8s.example.org.");
+        let is_common = edits.is_empty() && is_below_apex && !name.starts_with("a.ns.");
+        for (index, byte) in edits {
+            *index.get_mut(&mut bytes) = byte;
+        }
+        let addresses = ["192.0.2.2", "192.0.2.3", "192.0.2.4", "2001:db8::2"].map(|it| it.parse().unwrap());
+        let state = ZoneState {
+            addresses: &addresses[..3 + usize::from(has_ipv6)],
+            rotation,
+            is_ready: true,
+            challenges: &Challenges::default(),
+            is_stale: false,
+        };
+        let zone = Zone::new(&config()).unwrap();
+        let decode = |it: Response| (Message::from_vec(&it.bytes).unwrap().to_vec().unwrap(), it.outcome);
+        match zone.wildcard.respond(&bytes, transport, &state).map(decode) {
+            None => prop_assert!(!is_common),
+            fast => prop_assert_eq!(fast, zone.respond_to_any(&bytes, transport, &state).map(decode)),
+        }
+    }
+}
