@@ -11,6 +11,7 @@
 //!                                      <-- Ready
 //!   tells systemd the new main PID
 //!                                 Done ---------->    is the main process
+//!   recent requests, on their own socket ------->    keeps them for the tenants
 //!   stops accepting, drains
 //!                             InFlight ---------->    counts those requests against the limits
 //! ```

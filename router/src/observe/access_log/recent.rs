@@ -4,6 +4,7 @@
 //! record is filed under the tenant of its route, and one without a route is not kept. A tenant's records push out only its own,
 //! and each [`Class`] has a buffer of its own, so that neither ordinary traffic nor a scanner or a denied crawler pushes errors out.
 
+mod handover;
 mod hosts;
 
 use std::collections::VecDeque;
@@ -15,6 +16,8 @@ use daemon::timestamp::{rfc3339, since_epoch};
 use hashbrown::HashMap;
 use registry_client::access_log::{AccessLogQuery, RecentRequest, RecentRequests};
 
+use self::handover::{Entry, Request};
+pub(crate) use self::handover::{hand_over, take_over};
 use self::hosts::{HostCounters, host_name};
 use super::{Batch, Part, Record};
 
@@ -34,6 +37,8 @@ struct TenantLogs {
     by_tenant: HashMap<Vec<u8>, TenantLog>,
     /// When this process began to keep records, in Unix microseconds.
     started: u64,
+    /// The same for the first of the processes that have handed their records on to this one.
+    complete_since: u64,
     last_sweep: SystemTime,
 }
 
@@ -107,9 +112,19 @@ pub(super) fn keep(batch: &Batch) {
     let now = SystemTime::now();
     let starts = batch.records.iter().map(|it| it.0 as usize);
     let ends = starts.skip(1).chain([batch.text.len()]);
+    let records = batch.records.iter().zip(ends);
+    let records = records.map(|((start, record), end)| (record, &batch.text[*start as usize..end]));
+    let mut successor = handover::successor();
+    if let Some(socket) = &mut *successor {
+        let entries = records.map(|(record, text)| Entry::Late(Request::of(record, text)));
+        if handover::send(socket, entries).is_err() {
+            *successor = None;
+        }
+        return;
+    }
     let mut logs = lock();
-    for ((start, record), end) in batch.records.iter().zip(ends) {
-        logs.add(record, &batch.text[*start as usize..end], now);
+    for (record, text) in records {
+        logs.add(record, text, now);
     }
     logs.sweep_if_due(now);
 }
@@ -159,6 +174,7 @@ impl TenantLogs {
         Self {
             by_tenant: HashMap::new(),
             started: microseconds(now),
+            complete_since: microseconds(now),
             last_sweep: now,
         }
     }
@@ -174,14 +190,7 @@ impl TenantLogs {
             return;
         }
         let share = self.share();
-        let log = self
-            .by_tenant
-            .entry_ref(tenant)
-            .or_insert_with(|| TenantLog {
-                position: microseconds(now),
-                buffers: Default::default(),
-                hosts: HostCounters::default(),
-            });
+        let log = self.of_tenant(tenant, now);
         let mut record = record.clone();
         record.text = text.to_vec();
         log.position += 1;
@@ -190,6 +199,16 @@ impl TenantLogs {
         buffer.bytes += size(&record);
         buffer.records.push_back((log.position, record));
         log.trim(share);
+    }
+
+    fn of_tenant(&mut self, tenant: &[u8], now: SystemTime) -> &mut TenantLog {
+        self.by_tenant
+            .entry_ref(tenant)
+            .or_insert_with(|| TenantLog {
+                position: microseconds(now),
+                buffers: Default::default(),
+                hosts: HostCounters::default(),
+            })
     }
 
     fn sweep_if_due(&mut self, now: SystemTime) {
@@ -221,7 +240,7 @@ impl TenantLogs {
         // A router without traffic has not swept.
         self.sweep_if_due(now);
         // The previous process has taken its last records along.
-        let has_restarted = query.after.is_some_and(|it| it < self.started);
+        let has_restarted = query.after.is_some_and(|it| it < self.complete_since);
         let Some(log) = self.by_tenant.get_mut(tenant.as_bytes()) else {
             let position = self.started;
             return (

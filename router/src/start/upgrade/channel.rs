@@ -36,6 +36,8 @@ pub(super) enum Message {
         version: String,
         #[serde(default)]
         takes_udp: bool,
+        #[serde(default)]
+        takes_recent_requests: bool,
     },
     Offer {
         /// The route files and certificate chains that the old process serves.
@@ -45,6 +47,9 @@ pub(super) enum Message {
         /// If there are any, as many UDP sockets follow this message.
         #[serde(default)]
         udp_owners: Vec<Option<Process>>,
+        /// A socket for the tenants' recent requests follows those.
+        #[serde(default)]
+        has_recent_requests: bool,
     },
     Prepared,
     Released {
@@ -200,7 +205,8 @@ mod tests {
             Message::Hello {
                 pid: 7,
                 version,
-                takes_udp: false
+                takes_udp: false,
+                takes_recent_requests: false,
             }
         );
     }

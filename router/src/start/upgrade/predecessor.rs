@@ -21,6 +21,7 @@ use super::reload::StartFiles;
 use super::usage::Outgoing;
 use super::{Upgraded, command, served_files};
 use crate::control::Control;
+use crate::observe::access_log::recent;
 
 /// How long the new process may take to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,6 +38,14 @@ pub(in crate::start) struct Upgrader {
     pub(in crate::start) registry: Option<Arc<RegistryApi>>,
     pub(in crate::start) start_files: StartFiles,
     pub(in crate::start) draining: Draining,
+}
+
+/// What the new process says of itself.
+struct Greeting {
+    pid: u32,
+    version: String,
+    takes_udp: bool,
+    takes_recent_requests: bool,
 }
 
 /// One attempt.
@@ -75,7 +84,12 @@ impl Upgrader {
     }
 
     fn hand_over(&self, attempt: &mut Attempt<'_>) -> anyhow::Result<Upgraded> {
-        let (pid, version, takes_udp) = attempt.greet()?;
+        let Greeting {
+            pid,
+            version,
+            takes_udp,
+            takes_recent_requests,
+        } = attempt.greet()?;
         let udp = if takes_udp {
             self.listeners.udp.hand_over()?
         } else {
@@ -87,6 +101,7 @@ impl Upgrader {
             served: served_files(&self.control),
             draining,
             udp_owners,
+            has_recent_requests: takes_recent_requests,
         };
         let channel = &mut attempt.channel;
         channel
@@ -100,6 +115,12 @@ impl Upgrader {
                 }
             })
             .context("cannot pass the listeners to the new process")?;
+        let mut recent_requests = None;
+        if takes_recent_requests {
+            let (ours, theirs) = UnixStream::pair()?;
+            channel.send_sockets(&[theirs])?;
+            recent_requests = Some(ours);
+        }
         attempt.expect(&Message::Prepared)?;
         if let Some(registry) = &self.registry {
             registry.release()?;
@@ -113,6 +134,9 @@ impl Upgrader {
         // It is the main process now, whether or not it reads this.
         let _ = attempt.channel.send(&Message::Done);
         outgoing.report(&attempt.channel);
+        if let Some(Err(error)) = recent_requests.map(recent::hand_over) {
+            tracing::warn!(%error, "cannot pass the tenants' recent requests to the new process");
+        }
         surplus.stop();
         Ok(Upgraded { pid, version })
     }
@@ -155,12 +179,12 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// The successor's process ID and version, and whether it knows HTTP/3.
-    fn greet(&mut self) -> anyhow::Result<(u32, String, bool)> {
+    fn greet(&mut self) -> anyhow::Result<Greeting> {
         let Message::Hello {
             pid,
             version,
             takes_udp,
+            takes_recent_requests,
         } = self.receive()?
         else {
             bail!("the new process did not start with a greeting");
@@ -171,7 +195,12 @@ impl<'a> Attempt<'a> {
         self.successor = Some(Pid::from_raw(successor));
         // systemd only notices the exit of a main process that is its own child.
         self.end_launcher();
-        Ok((pid, version, takes_udp))
+        Ok(Greeting {
+            pid,
+            version,
+            takes_udp,
+            takes_recent_requests,
+        })
     }
 
     fn expect(&mut self, expected: &Message) -> anyhow::Result<()> {

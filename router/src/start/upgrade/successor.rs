@@ -19,6 +19,7 @@ use super::usage::Inherited;
 use super::{command, served_files};
 use crate::control::{Control, Outcome};
 use crate::listen::Neighbours;
+use crate::observe::access_log::recent;
 
 /// How long the old process may take for one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,12 +73,14 @@ impl Predecessor {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             takes_udp: true,
+            takes_recent_requests: true,
         })?;
         let listeners = Listeners::new(neighbours, channel.receive_sockets()?)?;
         let Message::Offer {
             served,
             draining,
             udp_owners,
+            has_recent_requests,
         } = channel.receive()?
         else {
             bail!("unexpected message");
@@ -85,6 +88,14 @@ impl Predecessor {
         if !udp_owners.is_empty() {
             let sockets = channel.receive_sockets()?.into_iter().zip(udp_owners);
             listeners.udp.inherit(sockets.collect())?;
+        }
+        if has_recent_requests && let Some(socket) = channel.receive_sockets()?.pop() {
+            let thread = std::thread::Builder::new().name("upgrade".to_owned());
+            thread.spawn(move || {
+                if let Err(error) = recent::take_over(socket) {
+                    tracing::warn!(%error, "cannot read the tenants' recent requests from the old process");
+                }
+            })?;
         }
         let channel = Mutex::new(channel);
         Ok((

@@ -4,25 +4,27 @@ use std::time::SystemTime;
 
 use daemon::timestamp::since_epoch;
 use registry_client::access_log::HostRequests;
+use serde::{Deserialize, Serialize};
 
 /// Anybody can send requests for any number of names below a wildcard. A further name replaces the one with the fewest requests.
 const MAX_HOSTS: usize = 32;
 const PERIOD_SECONDS: u64 = 30 * 60;
 
 /// The counters of the current and the previous period.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct HostCounters {
     period: u64,
     hosts: Vec<CountedHost>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct CountedHost {
     name: Box<[u8]>,
     current: Counts,
     previous: Counts,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Counts {
     requests: u64,
     client_errors: u64,
@@ -44,15 +46,30 @@ pub(super) fn host_name(header: &[u8]) -> &[u8] {
 impl HostCounters {
     pub(super) fn count(&mut self, name: &[u8], status: u16, now: SystemTime) {
         self.advance(now);
+        let counts = &mut self.of_host(name).current;
+        counts.requests += 1;
+        counts.client_errors += u64::from(status / 100 == 4);
+        counts.server_errors += u64::from(status / 100 == 5);
+    }
+
+    /// Adds the counts of another process.
+    pub(super) fn add(&mut self, mut other: Self, now: SystemTime) {
+        self.advance(now);
+        other.advance(now);
+        for host in other.hosts {
+            let own = self.of_host(&host.name);
+            own.current.add(host.current);
+            own.previous.add(host.previous);
+        }
+    }
+
+    fn of_host(&mut self, name: &[u8]) -> &mut CountedHost {
         let index = self
             .hosts
             .iter()
             .position(|it| it.name.eq_ignore_ascii_case(name));
         let index = index.unwrap_or_else(|| self.insert(name));
-        let counts = &mut self.hosts[index].current;
-        counts.requests += 1;
-        counts.client_errors += u64::from(status / 100 == 4);
-        counts.server_errors += u64::from(status / 100 == 5);
+        &mut self.hosts[index]
     }
 
     pub(super) fn read(&mut self, now: SystemTime) -> Vec<HostRequests> {
@@ -92,6 +109,14 @@ impl HostCounters {
             previous: Counts::default(),
         });
         self.hosts.len() - 1
+    }
+}
+
+impl Counts {
+    fn add(&mut self, other: Self) {
+        self.requests += other.requests;
+        self.client_errors += other.client_errors;
+        self.server_errors += other.server_errors;
     }
 }
 

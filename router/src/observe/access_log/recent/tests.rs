@@ -198,3 +198,39 @@ fn idle_tenants_shrink_to_their_share_and_are_forgotten_after_a_day() {
     );
     assert!(logs.by_tenant.is_empty());
 }
+
+#[test]
+fn a_reader_misses_nothing_across_an_upgrade() {
+    let later = start() + Duration::from_secs(1);
+    let (mut old, mut new) = (TenantLogs::new(start()), TenantLogs::new(later));
+    add(&mut old, "a", "shop.example", 200, start());
+    let query = AccessLogQuery {
+        after: Some(read(&mut old, "a", &AccessLogQuery::default(), start()).position),
+        ..AccessLogQuery::default()
+    };
+    add(&mut old, "a", "shop.example", 201, start());
+    add_cut(&mut old, "a", "shop.example", (202, Some(502)), start());
+    add(&mut new, "a", "shop.example", 203, later);
+    assert!(read(&mut new, "a", &query, later).skipped);
+    let complete = Entry::Complete {
+        since: old.complete_since,
+    };
+    let mut lines = Vec::new();
+    handover::send(&mut lines, old.take_entries().into_iter().chain([complete])).unwrap();
+    for entry in serde_json::Deserializer::from_slice(&lines).into_iter() {
+        new.inherit(entry.unwrap(), &mut Default::default(), later);
+    }
+    let found = read(&mut new, "a", &query, later);
+    assert_eq!(
+        Vec::from_iter(found.requests.iter().map(|it| it.status)),
+        [201, 202, 203]
+    );
+    assert_eq!(
+        (
+            found.skipped,
+            found.hosts[0].requests,
+            found.hosts[0].server_errors
+        ),
+        (false, 4, 1)
+    );
+}
