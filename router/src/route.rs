@@ -11,5 +11,6 @@ mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use shards::Shards;
 pub use shared_domains::SharedDomains;
 pub use table::{DuplicateOwner, Origin, RouteTable, RouteTarget};

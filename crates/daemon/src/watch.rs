@@ -2,7 +2,7 @@
 //!
 //! Kernel notifications (inotify) are only a hint to look: they miss what lies behind a symlink and
 //! they speak of editors' temporary files. What decides is a fingerprint of everything that
-//! would be read. A slow poll looks as well, so that a missed notification costs seconds.
+//! would be read. A look takes in only the files that were named, if those are plain files. A slow poll looks at all, so that a missed notification costs seconds.
 
 mod fingerprint;
 mod watches;
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 
-use fingerprint::Fingerprint;
+use fingerprint::{Fingerprint, Look};
 use watches::Watches;
 
 /// How quickly changes are noticed.
@@ -79,16 +79,20 @@ pub struct Watcher {
     /// What was there before the last load. `None`: nothing is known to be loaded.
     loaded: Option<Fingerprint>,
     /// The look that the caller was told of; it counts when the caller has loaded.
-    told: Option<Fingerprint>,
+    told: Option<Look>,
+    /// What that look has found changed; `None` if everything is to be read.
+    changed_paths: Option<Vec<PathBuf>>,
     /// Somebody has asked, and the caller was not told yet.
     asked: bool,
     /// When the next look is due.
     due: Instant,
+    /// When everything is looked at next.
+    poll_due: Instant,
     /// When it is due even if hints go on; `None` before the first hint.
     latest: Option<Instant>,
     /// A look that is under way on the blocking pool.
-    look: Option<JoinHandle<(Fingerprint, Duration)>>,
-    /// How long the last look took.
+    look: Option<JoinHandle<(Look, Duration)>>,
+    /// How long the last look at everything took.
     took: Duration,
 }
 
@@ -110,6 +114,8 @@ impl Watcher {
             sources,
             loaded: None,
             told: None,
+            changed_paths: None,
+            poll_due: Instant::now(),
             asked: false,
             due: Instant::now(),
             latest: None,
@@ -117,7 +123,7 @@ impl Watcher {
             took: Duration::ZERO,
         };
         watcher.took = watcher.watches.set(&watcher.sources);
-        watcher.rest();
+        watcher.rest_after_poll();
         watcher
     }
 
@@ -131,23 +137,29 @@ impl Watcher {
             if self.look.is_none() {
                 self.wait().await;
             }
-            let sources = &self.sources;
+            let is_whole = self.asked || self.loaded.is_none() || self.poll_due <= Instant::now();
             let look = self.look.get_or_insert_with(|| {
-                let sources = sources.clone();
+                let sources = self.sources.clone();
+                let hinted = self.watches.take_hinted().filter(|_| !is_whole);
                 spawn_blocking(move || {
                     let begun = Instant::now();
-                    (Fingerprint::of(&sources), begun.elapsed())
+                    (Look::take(&sources, hinted), begun.elapsed())
                 })
             });
             let looked = look.await;
             self.look = None;
             match looked {
-                Ok((fingerprint, took)) => {
-                    self.took = took + self.watches.set(&self.sources);
+                Ok((look, took)) => {
+                    if matches!(look, Look::Whole(_)) {
+                        self.took = took + self.watches.set(&self.sources);
+                        self.rest_after_poll();
+                    }
                     self.rest();
                     let asked = mem::take(&mut self.asked);
-                    if asked || self.loaded != Some(fingerprint) {
-                        self.told = Some(fingerprint);
+                    let loaded = self.loaded.as_ref().filter(|_| !asked);
+                    self.changed_paths = loaded.map(|it| it.differences(&look));
+                    if self.changed_paths.as_ref().is_none_or(|it| !it.is_empty()) {
+                        self.told = Some(look);
                         return if asked {
                             Reason::Asked
                         } else {
@@ -156,7 +168,7 @@ impl Watcher {
                     }
                 }
                 Err(error) => {
-                    self.rest();
+                    self.rest_after_poll();
                     tracing::error!(%error, "cannot check files for changes");
                 }
             }
@@ -168,23 +180,28 @@ impl Watcher {
     /// What [`Watcher::changed`] saw was there before the files were read, so that what changed
     /// meanwhile differs again. When other paths are named than before, the next look differs, too.
     pub fn loaded(&mut self, sources: Vec<PathBuf>) {
-        self.loaded = self.told.take().or(self.loaded);
-        self.sources = sources;
-        self.took += self.watches.set(&self.sources);
+        if let Some(look) = self.told.take() {
+            self.loaded.get_or_insert_default().update(look);
+        }
+        if sources != self.sources {
+            self.sources = sources;
+            self.took += self.watches.set(&self.sources);
+        }
         self.rest();
     }
 
     /// Reloads whenever it is time, on threads of the blocking pool; ends when the runtime does.
-    /// `reload` returns the paths that count from then on.
+    /// `reload` gets the paths that have changed, or `None` if it must read everything. It returns the paths that count from then on.
     pub async fn reload_with<R>(mut self, reload: R)
     where
-        R: Fn() -> Vec<PathBuf> + Send + Sync + 'static,
+        R: Fn(Option<Vec<PathBuf>>) -> Vec<PathBuf> + Send + Sync + 'static,
     {
         let reload = Arc::new(reload);
         loop {
             self.changed().await;
             let reload = Arc::clone(&reload);
-            match spawn_blocking(move || reload()).await {
+            let changed = self.changed_paths.take();
+            match spawn_blocking(move || reload(changed)).await {
                 Ok(sources) => self.loaded(sources),
                 Err(error) => {
                     tracing::error!(%error, "reload panicked: keeping the active configuration")
@@ -214,7 +231,12 @@ impl Watcher {
     /// No look before the next poll, unless there is a hint.
     fn rest(&mut self) {
         self.latest = None;
-        self.due = Instant::now() + self.options.poll.max(self.took * POLL_SHARE);
+        self.due = self.poll_due;
+    }
+
+    fn rest_after_poll(&mut self) {
+        self.poll_due = Instant::now() + self.options.poll.max(self.took * POLL_SHARE);
+        self.rest();
     }
 }
 
@@ -325,7 +347,7 @@ mod tests {
             let poll = Duration::from_millis(5);
             let watcher = watcher(SignalKind::hangup(), poll, folder.path());
             let (sender, mut attempts) = mpsc::channel(2);
-            let reload = move || {
+            let reload = move |_| {
                 let first = sender.capacity() == 2;
                 sender.blocking_send(()).unwrap();
                 assert!(!first, "the first attempt fails, as it should");

@@ -224,7 +224,7 @@ fn run(runtime: &Runtime, listeners: Vec<StdListener>, shared: Shared) {
                 let sources = reload(&shared);
                 let watcher = Watcher::new(hangup, shared.options.files, sources);
                 let shared = Arc::clone(&shared);
-                tokio::spawn(watcher.reload_with(move || reload(&shared)));
+                tokio::spawn(watcher.reload_with(move |_| reload(&shared)));
             }
             Err(error) => tracing::error!(%error, "registry: file reloading is unavailable"),
         }

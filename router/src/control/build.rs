@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use certificates::CertificateError;
 use config::document::{MAX_BYTES, Position};
 use config::error::InvalidValue;
+use config::limits::TrafficLimits;
 use config::route::RouteFile;
 use config::router::{EtcdStore, RegistryConfig, RegistryStore, RouterConfig};
 use config::{ConfigError, ConfigErrors};
@@ -19,11 +20,11 @@ use daemon::timestamp::{date, from_unix_seconds};
 
 use super::files::FileRules;
 use super::intern::Interner;
-use super::last_good::{LastGood, Unit, digest_of, pair_unit, routes_unit};
-use super::load::{self, LoadedConfig, LoadedRoutes};
+use super::last_good::{LastGood, Unit, Units, digest_of, pair_unit, routes_unit};
+use super::load::{self, LoadedConfig, LoadedRoutes, RouteWarning};
 use super::names;
 use super::resolver::Addresses;
-use super::standing::{self, Authorities, Before, Candidate, Ended};
+use super::standing::{self, Authorities, Before, Candidate, Ended, Made};
 use super::uncovered;
 use crate::observe::metrics::SnapshotSize;
 use crate::route::snapshot::Snapshot;
@@ -50,8 +51,9 @@ pub struct Built {
     pub refused: Vec<Refused>,
     pub(super) files: FileRules,
     pub(super) interner: Interner,
-    pub(super) units: Vec<Unit>,
+    pub(super) units: Units,
     pub(super) folders: Vec<PathBuf>,
+    pub(super) findings: Findings,
 }
 
 /// A pair of certificates or a route file that is not taken as it is. It concerns no other.
@@ -84,20 +86,50 @@ impl Refused {
     }
 }
 
+/// What somebody should look at after a load, by what it is about.
+#[derive(Clone, Default)]
+pub(super) struct Findings {
+    pub(super) general_warnings: Vec<String>,
+    pub(super) route_warnings: Vec<RouteWarning>,
+    pub(super) refused_pairs: Vec<Refused>,
+    pub(super) refused_routes: Vec<Refused>,
+}
+
+impl Findings {
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let of_routes = self.route_warnings.iter().map(|it| &it.text);
+        self.general_warnings
+            .iter()
+            .chain(of_routes)
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn refused(&self) -> Vec<Refused> {
+        [&self.refused_pairs[..], &self.refused_routes].concat()
+    }
+}
+
 /// What a load took from the disk. What is wrong with single files is in there as well.
 pub(super) struct Read {
     pub(super) router: RouterConfig,
     pub(super) error_pages: ErrorPages,
-    pub(super) warnings: Vec<String>,
+    /// Those that need no table of routes.
+    findings: Findings,
+    /// The route files that were looked for; `None` for all. One that is not among `routes` is gone.
+    pub(super) scope: Option<Vec<Arc<Path>>>,
     /// Folders of certificates, to be watched.
     pub(super) folders: Vec<PathBuf>,
     /// The same object as before, if the same certificates are used in the same way.
     certificates: Arc<CertificateStore>,
-    /// Pairs that are not taken as they are.
-    refused: Vec<Refused>,
     /// Pairs that are served.
     pairs: Vec<Unit>,
-    routes: Vec<ReadRoutes>,
+    routes: RouteFiles,
+}
+
+/// Route files, with what they name.
+struct RouteFiles {
+    files: Vec<ReadRoutes>,
     authorities: Authorities,
     /// Of the DNS names that no active file had.
     addresses: Addresses,
@@ -126,10 +158,12 @@ pub(super) struct Merged {
     pub(super) fresh: Vec<Arc<RouteTarget>>,
     /// Whether any rule is new, other than before, or gone.
     pub(super) changed: bool,
-    /// What is not taken as it is.
-    pub(super) refused: Vec<Refused>,
-    /// Everything that is in force, to be kept for the next start.
-    pub(super) units: Vec<Unit>,
+    /// What the files of the scope had in force before, and what they have now.
+    pub(super) old: Vec<Arc<Made>>,
+    pub(super) new: Vec<Arc<Made>>,
+    pub(super) findings: Findings,
+    /// What is to be kept for the next start.
+    pub(super) units: Units,
 }
 
 /// Loads a configuration once, for a command that looks at it and ends.
@@ -163,15 +197,9 @@ pub(super) fn first(
     let Read {
         router,
         error_pages,
-        mut warnings,
         folders,
         ..
     } = read;
-    warnings.extend(uncovered::warnings(
-        &merged.files,
-        &merged.certificates,
-        &router,
-    ));
     let snapshot = Arc::new(Snapshot {
         generation: 1,
         routes: merged.table,
@@ -184,8 +212,9 @@ pub(super) fn first(
     let built = Built {
         snapshot,
         router,
-        warnings,
-        refused: merged.refused,
+        warnings: merged.findings.warnings(),
+        refused: merged.findings.refused(),
+        findings: merged.findings,
         files: merged.files,
         interner,
         units: merged.units,
@@ -238,15 +267,6 @@ pub(super) fn read(
             )
         }));
     };
-    let mut authorities = Authorities::new();
-    for content in routes.iter().flat_map(|file| &file.content) {
-        for ca in load::authorities(content) {
-            // Many upstreams may name one file.
-            if !authorities.contains_key(ca) {
-                authorities.insert(ca.clone(), read_bounded(ca, MAX_BYTES as u64));
-            }
-        }
-    }
     if let Some(RegistryConfig {
         store: RegistryStore::Etcd(EtcdStore { tls: None, .. }),
         ..
@@ -257,37 +277,12 @@ pub(super) fn read(
                 .to_owned(),
         );
     }
-    let tcp_timeouts = router.timeouts.for_tcp();
-    for LoadedRoutes { file, content, .. } in &routes {
-        for route in content.iter().flat_map(|it| &it.routes) {
-            let (file, line) = (file.display(), route.position.line);
-            let timeouts = match route.host.port() {
-                Some(_) => &tcp_timeouts,
-                None => &router.timeouts,
-            };
-            if let Some(port) = route.host.port().filter(|it| !router.tcp.contains(*it)) {
-                warnings.push(format!("{file}:{line}: the router does not listen on port {port}: add it to `tcp.ports`"));
-            }
-            for (option, bound) in route.policy.capped(timeouts, &router.limits) {
-                warnings.push(format!(
-                    "{file}:{line}: {option}: exceeds the router's {bound}, which applies instead"
-                ));
-            }
-        }
-        for unused in content.iter().flat_map(RouteFile::unused_upstreams) {
-            let (file, name) = (file.display(), &unused.name);
-            warnings.push(format!("{file}: upstreams.{name}: not used by any route"));
-        }
-    }
     let mut contents = routes.iter().flat_map(|file| &file.content);
     if contents.all(|content| content.routes.is_empty()) && router.registry.is_none() {
         warnings.push("the route files contain no routes: every request gets a 404".into());
     }
-    let addresses = names::resolve(&routes, known, saved, &router.name_servers, &mut warnings);
-    let routes = routes
-        .into_iter()
-        .map(|file| ReadRoutes::new(file, &authorities))
-        .collect();
+    let mut route_warnings = Vec::new();
+    let routes = RouteFiles::read(routes, &router, (known, saved), &mut route_warnings);
     let Certificates {
         store,
         refused,
@@ -297,15 +292,93 @@ pub(super) fn read(
     Ok(Read {
         router,
         error_pages,
-        warnings,
+        findings: Findings {
+            general_warnings: warnings,
+            route_warnings,
+            refused_pairs: refused,
+            refused_routes: Vec::new(),
+        },
+        scope: None,
         folders,
         certificates: store,
-        refused,
         pairs,
         routes,
-        authorities,
-        addresses,
     })
+}
+
+/// As [`read`], if nothing has changed but the route files of `scope`. `routes` are those of them that exist, and `findings` those of
+/// the last load.
+pub(super) fn read_only(
+    scope: Vec<Arc<Path>>,
+    routes: Vec<LoadedRoutes>,
+    previous: &Previous<'_>,
+    mut findings: Findings,
+) -> Read {
+    let warnings = &mut findings.route_warnings;
+    warnings.retain(|it| !scope.contains(&it.file));
+    let addresses = (Some(previous.addresses), Addresses::new());
+    Read {
+        routes: RouteFiles::read(routes, previous.router, addresses, warnings),
+        router: previous.router.clone(),
+        error_pages: previous.snapshot.settings.error_pages.clone(),
+        findings,
+        scope: Some(scope),
+        folders: Vec::new(),
+        certificates: Arc::clone(&previous.snapshot.certificates),
+        pairs: Vec::new(),
+    }
+}
+
+impl RouteFiles {
+    /// `known` and `saved` are those of [`names::resolve`].
+    fn read(
+        routes: Vec<LoadedRoutes>,
+        router: &RouterConfig,
+        (known, saved): (Option<&Addresses>, Addresses),
+        warnings: &mut Vec<RouteWarning>,
+    ) -> Self {
+        let mut authorities = Authorities::new();
+        for content in routes.iter().flat_map(|file| &file.content) {
+            for ca in load::authorities(content) {
+                // Many upstreams may name one file.
+                if !authorities.contains_key(ca) {
+                    authorities.insert(ca.clone(), read_bounded(ca, MAX_BYTES as u64));
+                }
+            }
+        }
+        let tcp_timeouts = router.timeouts.for_tcp();
+        for LoadedRoutes { file, content, .. } in &routes {
+            let mut warn = |text| warnings.push(RouteWarning::new(file, text));
+            for route in content.iter().flat_map(|it| &it.routes) {
+                let (file, line) = (file.display(), route.position.line);
+                let timeouts = match route.host.port() {
+                    Some(_) => &tcp_timeouts,
+                    None => &router.timeouts,
+                };
+                if let Some(port) = route.host.port().filter(|it| !router.tcp.contains(*it)) {
+                    warn(format!(
+                        "{file}:{line}: the router does not listen on port {port}: add it to `tcp.ports`"
+                    ));
+                }
+                for (option, bound) in route.policy.capped(timeouts, &router.limits) {
+                    warn(format!(
+                        "{file}:{line}: {option}: exceeds the router's {bound}, which applies instead"
+                    ));
+                }
+            }
+            for unused in content.iter().flat_map(RouteFile::unused_upstreams) {
+                let (file, name) = (file.display(), &unused.name);
+                warn(format!("{file}: upstreams.{name}: not used by any route"));
+            }
+        }
+        let addresses = names::resolve(&routes, known, saved, &router.name_servers, warnings);
+        let files = routes.into_iter();
+        Self {
+            files: Vec::from_iter(files.map(|file| ReadRoutes::new(file, &authorities))),
+            authorities,
+            addresses,
+        }
+    }
 }
 
 impl ReadRoutes {
@@ -338,7 +411,7 @@ impl ReadRoutes {
     }
 }
 
-/// Puts the rules of the files that were read in place of the `previous` files' rules in `table`.
+/// Puts the rules of the files that were read in place of those that the files of its scope had in `table`.
 /// What did not change stays the same object. The uses of the previous files' upstreams are left to
 /// the caller, who releases them once what replaces them is in force.
 pub(super) fn merge(
@@ -349,28 +422,44 @@ pub(super) fn merge(
     interner: &mut Interner,
 ) -> Merged {
     interner.forget_system_authorities();
-    interner.addresses.extend(read.addresses.clone());
-    let candidates: Vec<_> = read
-        .routes
+    let RouteFiles {
+        files: routes,
+        authorities,
+        addresses,
+    } = &read.routes;
+    interner.addresses.extend(addresses.clone());
+    let candidates: Vec<_> = routes
         .iter()
         .map(|ReadRoutes { file, content, .. }| Candidate { file, content })
         .collect();
-    let (made, refused) =
-        standing::choose(&candidates, &read.authorities, &table, before, interner);
-    let files = FileRules::new(made, &mut interner.addresses);
-    interner
-        .tenants
-        .set_file_limits(&read.router.limits, files.limits());
+    let (new, refused) = standing::choose(&candidates, authorities, &table, before, interner);
+    let new = Vec::from_iter(new.into_iter().map(Arc::new));
+    let old = match &read.scope {
+        Some(scope) => Vec::from_iter(scope.iter().filter_map(|it| previous.by_file(it).cloned())),
+        None => previous.all(),
+    };
+    let mut files = previous.replaced(&old, &new);
+    // Both walk over all files.
+    let any =
+        |has: fn(&Made) -> bool| read.scope.is_none() || old.iter().chain(&new).any(|it| has(it));
+    if !addresses.is_empty() || any(|it| it.upstreams.iter().any(|it| it.named.is_some())) {
+        files.adopt_addresses(&mut interner.addresses);
+    }
+    if any(|it| it.limits != TrafficLimits::default()) {
+        interner
+            .tenants
+            .set_file_limits(&read.router.limits, files.limits());
+    }
     let is_known = |target: &&Arc<RouteTarget>| {
         let known = table.get(&target.host);
         known.is_some_and(|known| Arc::ptr_eq(known, target))
     };
-    let (kept, fresh): (Vec<_>, Vec<_>) = files.targets.iter().partition(is_known);
+    let (kept, fresh): (Vec<_>, Vec<_>) = new.iter().flat_map(|it| &it.targets).partition(is_known);
     let fresh: Vec<_> = fresh.into_iter().cloned().collect();
-    let changed = !fresh.is_empty() || files.targets.len() != previous.targets.len();
+    let changed = !fresh.is_empty() || files.rules != previous.rules;
     if changed {
         let kept: std::collections::HashSet<_> = kept.into_iter().map(Arc::as_ptr).collect();
-        for old in &previous.targets {
+        for old in old.iter().flat_map(|it| &it.targets) {
             if !kept.contains(&Arc::as_ptr(old)) {
                 table.remove(&old.host);
             }
@@ -382,27 +471,38 @@ pub(super) fn merge(
             .expect("files that claim what somebody else has were refused");
     }
     let stays: std::collections::HashSet<_> = refused.iter().map(|it| &it.file).collect();
-    let in_force: std::collections::HashSet<_> = files.files().collect();
-    let units = read.routes.iter().filter(|it| in_force.contains(&it.file));
+    let is_in_force = |file: &Path| files.by_file(file).is_some();
+    let units = routes.iter().filter(|it| is_in_force(&it.file));
     let units = units.map(|it| match stays.contains(&it.file) {
         true => Unit::as_it_is(it.unit.name.clone()),
         false => it.unit.clone(),
     });
-    let units = read.pairs.iter().cloned().chain(units).collect();
+    let gone = read.scope.iter().flatten().filter(|it| !is_in_force(it));
+    let units = Units {
+        in_force: read.pairs.iter().cloned().chain(units).collect(),
+        gone: gone.map(|it| routes_unit(it)).collect(),
+        is_complete: read.scope.is_none(),
+    };
     let refused = refused.into_iter().map(|it| Refused {
         file: it.file.to_path_buf(),
         errors: it.errors,
         stays: it.stays,
         partly: false,
     });
-    let refused = read.refused.iter().cloned().chain(refused).collect();
+    let mut findings = read.findings.clone();
+    findings.refused_routes = refused.collect();
+    findings
+        .route_warnings
+        .extend(uncovered::warnings(&new, &read.certificates, &read.router));
     Merged {
         table,
         files,
         certificates: Arc::clone(&read.certificates),
         fresh,
         changed,
-        refused,
+        old,
+        new,
+        findings,
         units,
     }
 }
@@ -420,12 +520,12 @@ impl Built {
 
     /// Number of tenants that own a route file.
     pub fn tenants(&self) -> usize {
-        self.files.tenants
+        self.files.tenants()
     }
 
     /// Number of route files.
     pub fn route_files(&self) -> usize {
-        self.files.files
+        self.files.files()
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use registry_client::types::Check;
 
-use super::files::FileRules;
+use super::standing::Made;
 use crate::route::RouteTarget;
 use crate::upstream::health::{CheckedRoute, HealthUpdate, Subject, Unhealthy};
 
@@ -30,7 +30,7 @@ pub(super) fn order(subject: Subject, target: &RouteTarget, check: &Check) -> He
 
 /// The orders that lead from the files before to those now. An upstream is checked once, however many
 /// rules lead to it, and asked for the host of the first one.
-pub(super) fn orders(before: &FileRules, now: &FileRules) -> Vec<HealthUpdate> {
+pub(super) fn orders(before: &[Arc<Made>], now: &[Arc<Made>]) -> Vec<HealthUpdate> {
     let (mut before, now) = (checked(before), checked(now));
     let mut orders = Vec::new();
     for ((file, name), target) in now {
@@ -48,9 +48,9 @@ pub(super) fn orders(before: &FileRules, now: &FileRules) -> Vec<HealthUpdate> {
 }
 
 /// The first rule that leads to each upstream with a check, by file and name.
-fn checked(files: &FileRules) -> HashMap<(&Arc<Path>, &Arc<str>), &Arc<RouteTarget>> {
+fn checked(files: &[Arc<Made>]) -> HashMap<(&Arc<Path>, &Arc<str>), &Arc<RouteTarget>> {
     let mut first = HashMap::new();
-    for (file, targets) in files.by_files() {
+    for Made { file, targets, .. } in files.iter().map(|it| &**it) {
         for target in targets.iter().filter(|it| it.upstream.check.is_some()) {
             first.entry((file, &target.upstream.name)).or_insert(target);
         }

@@ -6,53 +6,34 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::ops::Range;
+use std::hash::BuildHasher;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use config::limits::TrafficLimits;
 use config::route::HostMatch;
+use foldhash::quality::RandomState;
 use hashbrown::HashMap;
 
 use super::resolver::Addresses;
 use super::standing::Made;
-use crate::route::{Origin, RouteTable, RouteTarget};
+use crate::route::{Origin, RouteTable, RouteTarget, Shards};
 use crate::upstream::Upstream;
 
-/// What the files in force have brought into the table.
-#[derive(Default)]
+/// What the files in force have brought into the table. A copy with one file replaced costs what that file has.
+#[derive(Clone, Default)]
 pub(super) struct FileRules {
-    /// Every rule of theirs.
-    pub(super) targets: Vec<Arc<RouteTarget>>,
-    /// Every upstream of theirs, one use each, those without a rule as well.
-    pub(super) upstreams: Vec<Arc<Upstream>>,
+    /// By path. Each holds one use of its upstreams.
+    parts: Shards<Arc<Made>>,
+    /// How many rules lie within each suffix, in all and of each tenant. Only the keys' hashes are stored.
+    within: Shards<isize>,
+    hasher: RandomState,
+    /// How many rules there are.
+    pub(super) rules: usize,
     /// How many of the upstreams have no rule.
     pub(super) unused_upstreams: usize,
-    /// Number of tenants that own a file.
-    pub(super) tenants: usize,
-    /// Number of files.
-    pub(super) files: usize,
     /// The DNS names among their endpoints.
-    pub(super) addresses: Addresses,
-    parts: Vec<Part>,
-    within: OnceLock<HashMap<Box<str>, Within, foldhash::fast::RandomState>>,
-}
-
-/// What one file has of the rules and upstreams.
-struct Part {
-    file: Arc<Path>,
-    tenant: Arc<str>,
-    targets: Range<usize>,
-    upstreams: Range<usize>,
-    unused: usize,
-    limits: TrafficLimits,
-}
-
-/// Rules of files that lie within a suffix: one, and one of another tenant if there is any. More
-/// need not be known to tell whether somebody else's is among them.
-struct Within {
-    first: u32,
-    other: Option<u32>,
+    pub(super) addresses: Arc<Addresses>,
 }
 
 /// Why a rule of the registry cannot be in force beside those of the files.
@@ -80,100 +61,71 @@ pub struct FileRule {
 }
 
 impl FileRules {
-    /// Afterwards `addresses` has the names that the files use, and no others.
-    pub(super) fn new(made: Vec<Made>, addresses: &mut Addresses) -> Self {
-        let tenants: HashSet<Arc<str>> = made.iter().map(|it| Arc::clone(&it.tenant)).collect();
-        let mut rules = Self {
-            tenants: tenants.len(),
-            files: made.len(),
-            ..Self::default()
-        };
-        let (mut all, mut unused) = (HashSet::new(), 0);
-        for mut made in made {
-            let (targets, upstreams) = (rules.targets.len(), rules.upstreams.len());
-            all.extend(made.upstreams.iter().map(|upstream| upstream.id));
-            unused += made.unused;
-            rules.targets.append(&mut made.targets);
-            rules.upstreams.append(&mut made.upstreams);
-            rules.parts.push(Part {
-                file: made.file,
-                tenant: made.tenant,
-                targets: targets..rules.targets.len(),
-                upstreams: upstreams..rules.upstreams.len(),
-                unused: made.unused,
-                limits: made.limits,
-            });
+    /// These rules, with the files `new` in place of `old`.
+    pub(super) fn replaced(&self, old: &[Arc<Made>], new: &[Arc<Made>]) -> Self {
+        let mut rules = self.clone();
+        for part in old {
+            rules
+                .parts
+                .remove(self.hasher.hash_one(&*part.file), |it| it.file == part.file);
+            rules.rules -= part.targets.len();
+            rules.unused_upstreams -= part.unused;
+            rules.count_within(part, -1);
         }
-        rules.unused_upstreams = unused.min(all.len());
-        let names = rules.upstreams.iter().flat_map(|it| it.names());
-        let known = |name| addresses.get(name).cloned().unwrap_or_default();
-        rules.addresses = names.map(|name| (name.clone(), known(name))).collect();
-        addresses.clone_from(&rules.addresses);
+        for part in new {
+            rules
+                .parts
+                .insert(self.hasher.hash_one(&*part.file), Arc::clone(part));
+            rules.rules += part.targets.len();
+            rules.unused_upstreams += part.unused;
+            rules.count_within(part, 1);
+        }
         rules
     }
 
-    /// Lets each upstream continue the counts of the one that had its file and name.
-    pub(super) fn succeed(&self, old: &Self) {
-        let counted: HashMap<_, _> = old
-            .by_name()
-            .filter(|(_, it)| it.usage.get().is_some())
-            .collect();
-        for (name, upstream) in self.by_name() {
-            if let Some(old) = counted.get(&name) {
-                upstream.succeed(old);
-            }
-        }
+    /// Takes over the addresses of the names that the files use. Afterwards `addresses` has no others.
+    pub(super) fn adopt_addresses(&mut self, addresses: &mut Addresses) {
+        let names = self.upstreams().flat_map(|it| it.names());
+        let known = |name| addresses.get(name).cloned().unwrap_or_default();
+        *addresses = names.map(|name| (name.clone(), known(name))).collect();
+        self.addresses = Arc::new(addresses.clone());
     }
 
-    fn by_name(&self) -> impl Iterator<Item = ((&Path, &str), &Arc<Upstream>)> {
-        self.parts.iter().flat_map(|part| {
-            self.upstreams[part.upstreams.clone()]
-                .iter()
-                .map(|it| ((&*part.file, &*it.name), it))
-        })
+    /// What each file has in force, in the order of their paths.
+    pub(super) fn all(&self) -> Vec<Arc<Made>> {
+        let mut all = Vec::from_iter(self.parts.iter().cloned());
+        all.sort_unstable_by(|a, b| a.file.as_os_str().cmp(b.file.as_os_str()));
+        all
     }
 
-    /// The files, in the order they were read.
-    pub(super) fn files(&self) -> impl Iterator<Item = &Arc<Path>> {
-        self.parts.iter().map(|part| &part.file)
+    /// What one file has in force.
+    pub(super) fn by_file(&self, file: &Path) -> Option<&Arc<Made>> {
+        self.parts
+            .find(self.hasher.hash_one(file), |it| *it.file == *file)
     }
 
-    /// The files with the rules of each, in the order they were read.
-    pub(super) fn by_files(&self) -> impl Iterator<Item = (&Arc<Path>, &[Arc<RouteTarget>])> {
-        let parts = self.parts.iter();
-        parts.map(|part| (&part.file, &self.targets[part.targets.clone()]))
+    /// Every upstream, those without a rule as well.
+    pub(super) fn upstreams(&self) -> impl Iterator<Item = &Arc<Upstream>> {
+        self.parts.iter().flat_map(|part| &part.upstreams)
+    }
+
+    pub(super) fn files(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// How many tenants own a file.
+    pub(super) fn tenants(&self) -> usize {
+        HashSet::<&str>::from_iter(self.parts.iter().map(|part| &*part.tenant)).len()
     }
 
     /// The limits that the files set for their tenants; the lowest, where a tenant has several files.
     pub(super) fn limits(&self) -> std::collections::HashMap<Arc<str>, TrafficLimits> {
         let mut limits = std::collections::HashMap::<_, TrafficLimits>::new();
-        for part in &self.parts {
+        for part in self.parts.iter() {
             let known = limits.entry(Arc::clone(&part.tenant)).or_default();
             *known = known.lowest(part.limits);
         }
         limits
-    }
-
-    /// What one file has in force.
-    pub(super) fn by_file(&self, file: &Path) -> Option<Made> {
-        let part = self.parts.iter().find(|part| *part.file == *file)?;
-        Some(self.made(part))
-    }
-
-    /// The same for every file.
-    pub(super) fn all_made(&self) -> Vec<Made> {
-        self.parts.iter().map(|part| self.made(part)).collect()
-    }
-
-    fn made(&self, part: &Part) -> Made {
-        Made {
-            file: Arc::clone(&part.file),
-            tenant: Arc::clone(&part.tenant),
-            targets: self.targets[part.targets.clone()].to_vec(),
-            upstreams: self.upstreams[part.upstreams.clone()].to_vec(),
-            unused: part.unused,
-            limits: part.limits,
-        }
     }
 
     /// Whether a rule of the registry goes with the files' rules, which `table` must hold. Costs a
@@ -206,35 +158,60 @@ impl FileRules {
         }
     }
 
-    /// A rule of another tenant that lies within a suffix.
+    /// A rule of another tenant that lies within a suffix. The rules are searched only if there is one.
     fn strangers_within(&self, suffix: &str, tenant: &str) -> Option<&RouteTarget> {
-        // Made at the first question: who has no registry never asks.
-        let within = self.within.get_or_init(|| self.index()).get(suffix)?;
-        [Some(within.first), within.other]
-            .into_iter()
-            .flatten()
-            .map(|index| &*self.targets[index as usize])
-            .find(|target| *target.upstream.tenant != *tenant)
+        let [all, own] = self
+            .keys(suffix, tenant)
+            .map(|key| self.within.find(key, |_| true));
+        if all == own {
+            return None;
+        }
+        let strangers = self.parts.iter().filter(|part| *part.tenant != *tenant);
+        let first_within = strangers.filter_map(|part| {
+            let mut targets = part.targets.iter();
+            Some((
+                &part.file,
+                targets.find(|it| it.host.wider_suffixes().any(|it| it == suffix))?,
+            ))
+        });
+        first_within.min_by_key(|it| it.0).map(|it| &**it.1)
     }
 
-    fn index(&self) -> HashMap<Box<str>, Within, foldhash::fast::RandomState> {
-        let mut index: HashMap<Box<str>, Within, _> = HashMap::default();
-        for (at, target) in self.targets.iter().enumerate() {
-            let at = u32::try_from(at).expect("files hold fewer than 2^32 rules");
-            for suffix in target.host.wider_suffixes() {
-                let Some(known) = index.get_mut(suffix) else {
-                    let (first, other) = (at, None);
-                    index.insert(suffix.into(), Within { first, other });
-                    continue;
-                };
-                let first = &self.targets[known.first as usize];
-                if first.upstream.tenant != target.upstream.tenant {
-                    known.other.get_or_insert(at);
+    fn count_within(&mut self, part: &Made, change: isize) {
+        for suffix in part.targets.iter().flat_map(|it| it.host.wider_suffixes()) {
+            for key in self.keys(suffix, &part.tenant) {
+                let count = self.within.remove(key, |_| true).unwrap_or(0) + change;
+                if count != 0 {
+                    self.within.insert(key, count);
                 }
             }
         }
-        index
     }
+
+    /// Those of a suffix in `within`: for all tenants, and for one.
+    fn keys(&self, suffix: &str, tenant: &str) -> [u64; 2] {
+        [None, Some(tenant)].map(|tenant| self.hasher.hash_one((suffix, tenant)))
+    }
+}
+
+/// Lets each upstream of `new` continue the counts of the one that had its file and name.
+pub(super) fn succeed(old: &[Arc<Made>], new: &[Arc<Made>]) {
+    let counted: HashMap<_, _> = by_name(old)
+        .filter(|(_, it)| it.usage.get().is_some())
+        .collect();
+    for (name, upstream) in by_name(new) {
+        if let Some(old) = counted.get(&name) {
+            upstream.succeed(old);
+        }
+    }
+}
+
+fn by_name(parts: &[Arc<Made>]) -> impl Iterator<Item = ((&Path, &str), &Arc<Upstream>)> {
+    parts.iter().flat_map(|part| {
+        part.upstreams
+            .iter()
+            .map(|it| ((&*part.file, &*it.name), it))
+    })
 }
 
 impl FileRule {

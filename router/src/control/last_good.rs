@@ -16,7 +16,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
 use aws_lc_rs::digest::{Context, SHA256, digest};
@@ -148,7 +148,9 @@ impl LastGood {
     }
 
     fn save_addresses(&self, addresses: &Addresses) -> io::Result<()> {
-        if self.addresses() == *addresses {
+        let mut addresses = addresses.clone();
+        addresses.retain(|_, it| !it.is_empty());
+        if self.addresses() == addresses {
             return Ok(());
         }
         let by_name: HashMap<_, _> = addresses
@@ -174,12 +176,11 @@ impl LastGood {
                 written: HashMap::new(),
                 told: None,
             };
-            while let Ok(mut wanted) = units.recv() {
-                // Only the newest counts.
-                while let Ok(newer) = units.try_recv() {
-                    wanted = (newer.0.or(wanted.0), newer.1);
-                }
-                keeper.write(&wanted);
+            while let Ok(first) = units.recv() {
+                let waiting = Vec::from_iter([first].into_iter().chain(units.try_iter()));
+                // A list of all units replaces whatever came before it.
+                let start = waiting.iter().rposition(|it| it.0.is_complete).unwrap_or(0);
+                waiting[start..].iter().for_each(|it| keeper.write(it));
             }
         };
         let thread = thread::Builder::new().name("last-good".to_owned());
@@ -197,8 +198,17 @@ impl LastGood {
     }
 }
 
-/// The units, unless they are unchanged, and the addresses.
-type Update = (Option<Vec<Unit>>, Addresses);
+/// What has changed of the units. The default is nothing.
+#[derive(Default)]
+pub(super) struct Units {
+    pub(super) in_force: Vec<Unit>,
+    /// The names of those that are gone.
+    pub(super) gone: Vec<String>,
+    /// Whether every unit that `in_force` lacks is gone.
+    pub(super) is_complete: bool,
+}
+
+type Update = (Units, Arc<Addresses>);
 
 /// The thread that writes down what is good. Once this is dropped, nothing is written any more.
 pub(super) struct Keeping {
@@ -214,15 +224,13 @@ impl Keeping {
     }
 
     /// Waits for no disk.
-    pub(super) fn tell(&self, units: Option<Vec<Unit>>, addresses: &Addresses) {
+    pub(super) fn tell(&self, units: Units, addresses: &Arc<Addresses>) {
         if self.is_stopped.load(Relaxed) {
             return;
         }
-        let mut addresses = addresses.clone();
-        addresses.retain(|_, it| !it.is_empty());
         if let Some(sender) = &self.units {
             // The thread is there for as long as this is.
-            let _ = sender.send((units, addresses));
+            let _ = sender.send((units, Arc::clone(addresses)));
         }
     }
 }
@@ -275,10 +283,7 @@ impl Keeper {
             forget_others(folder);
         }
         let mut result = self.last_good.save_addresses(addresses);
-        let Some(units) = units else {
-            return result;
-        };
-        for unit in units {
+        for unit in &units.in_force {
             if self.written.get(&unit.name) == Some(&unit.digest) {
                 continue;
             }
@@ -287,7 +292,16 @@ impl Keeper {
                 Err(error) => result = Err(error),
             }
         }
-        self.remove_others(units)?;
+        for name in &units.gone {
+            self.written.remove(name);
+            let place = self.last_good.place(name);
+            if place.exists() {
+                fs::remove_file(place)?;
+            }
+        }
+        if units.is_complete {
+            self.remove_others(&units.in_force)?;
+        }
         result
     }
 
@@ -423,9 +437,9 @@ mod tests {
             Addresses::from_iter([(name, vec![address.parse().unwrap()])])
         };
         let keeping = last_good.clone().keep().unwrap();
-        keeping.tell(None, &addresses("192.0.2.1"));
+        keeping.tell(Units::default(), &addresses("192.0.2.1").into());
         keeping.stop();
-        keeping.tell(None, &addresses("192.0.2.2"));
+        keeping.tell(Units::default(), &addresses("192.0.2.2").into());
         drop(keeping);
         assert_eq!(last_good.addresses(), addresses("192.0.2.1"));
     }

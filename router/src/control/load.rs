@@ -37,6 +37,21 @@ pub struct LoadedRoutes {
     pub content: Result<RouteFile, ConfigErrors>,
 }
 
+/// What somebody should look at in a route file that is not refused for it.
+#[derive(Clone, Debug)]
+pub(super) struct RouteWarning {
+    pub(super) file: Arc<Path>,
+    /// It names the file.
+    pub(super) text: String,
+}
+
+impl RouteWarning {
+    pub(super) fn new(file: &Arc<Path>, text: String) -> Self {
+        let file = Arc::clone(file);
+        Self { file, text }
+    }
+}
+
 /// Reads all files. One file's errors do not hide another's. Conflicts between files that claim the
 /// same host name are checked later, when the snapshot is built.
 pub fn load(file: &Path) -> LoadedConfig {
@@ -116,7 +131,7 @@ impl LoadedConfig {
 }
 
 impl LoadedRoutes {
-    fn read(file: Arc<Path>) -> Self {
+    pub(super) fn read(file: Arc<Path>) -> Self {
         let (text, content) = match read_bounded(&file, MAX_BYTES as u64) {
             Ok(text) => {
                 let content = parse(&text, &file);

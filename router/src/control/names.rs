@@ -8,8 +8,9 @@ use config::route::{Endpoint, EndpointAddress};
 
 use super::files::FileRules;
 use super::intern::Interner;
-use super::load::LoadedRoutes;
+use super::load::{LoadedRoutes, RouteWarning};
 use super::resolver::{Addresses, resolve_new};
+use super::standing::Made;
 use crate::limits::fair_order;
 use crate::route::{RouteTable, RouteTarget};
 use crate::upstream::Upstream;
@@ -21,7 +22,7 @@ pub(super) fn resolve(
     known: Option<&Addresses>,
     mut saved: Addresses,
     name_servers: &[SocketAddr],
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<RouteWarning>,
 ) -> Addresses {
     let mut new = Vec::new();
     for LoadedRoutes { file, content, .. } in routes {
@@ -40,10 +41,11 @@ pub(super) fn resolve(
                 true => "it keeps its last good addresses",
                 false => "it gets no requests until it resolves",
             };
-            warnings.push(format!(
+            let text = format!(
                 "{}: upstreams.{upstream}: cannot resolve {name}; {effect}",
                 file.display()
-            ));
+            );
+            warnings.push(RouteWarning::new(file, text));
         }
     }
     saved.extend(found.into_iter().filter(|(_, it)| !it.is_empty()));
@@ -76,10 +78,14 @@ pub(super) fn readdress(
     interner: &mut Interner,
 ) -> (FileRules, Vec<Arc<Upstream>>) {
     interner.addresses.extend(changed.clone());
-    let (mut all, mut replaced) = (files.all_made(), Vec::new());
-    for made in &mut all {
+    let has_changed =
+        |upstream: &Arc<Upstream>| upstream.names().any(|name| changed.contains_key(name));
+    let mut old = files.all();
+    old.retain(|made| made.upstreams.iter().any(has_changed));
+    let (mut new, mut replaced) = (old.clone(), Vec::new());
+    for made in new.iter_mut().map(Arc::<Made>::make_mut) {
         for upstream in &mut made.upstreams {
-            if !upstream.names().any(|name| changed.contains_key(name)) {
+            if !has_changed(upstream) {
                 continue;
             }
             let new = interner.with_current_addresses(upstream);
@@ -98,7 +104,9 @@ pub(super) fn readdress(
             replaced.push(std::mem::replace(upstream, new));
         }
     }
-    (FileRules::new(all, &mut interner.addresses), replaced)
+    let mut files = files.replaced(&old, &new);
+    files.adopt_addresses(&mut interner.addresses);
+    (files, replaced)
 }
 
 #[cfg(test)]

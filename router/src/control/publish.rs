@@ -2,6 +2,7 @@
 
 mod automatic;
 mod endpoints;
+mod partial;
 mod zones;
 
 use std::collections::HashMap;
@@ -21,12 +22,12 @@ use registry::client_cas::ClientCas;
 use registry::route::RegistryUpdate;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::build::{self, Basis, Merged, Previous, Read, Refused};
+use super::build::{self, Basis, Findings, Merged, Previous, Read, Refused};
 use super::change::needs_restart;
 use super::checks;
-use super::files::{FileConflict, FileRules};
+use super::files::{self, FileConflict, FileRules};
 use super::intern::Interner;
-use super::last_good::Keeping;
+use super::last_good::{Keeping, Units};
 use super::load::load;
 use super::log;
 use super::names::readdress;
@@ -69,8 +70,8 @@ pub struct Control {
 struct Loads {
     router: RouterConfig,
     sources: Vec<PathBuf>,
-    /// Warnings that were logged with the last load.
-    told: Vec<String>,
+    /// Those of the last load that was not refused. They have been logged.
+    findings: Findings,
 }
 
 /// What is in force, and what it is made of.
@@ -86,9 +87,7 @@ struct State {
 struct InForce {
     /// Whether anything is other than before.
     changed: bool,
-    refused: Vec<Refused>,
-    /// A line for each rule of a file without a certificate.
-    uncovered: Vec<String>,
+    findings: Findings,
 }
 
 struct LastLoad {
@@ -174,7 +173,7 @@ impl Control {
         metrics.include_tenants(Arc::clone(&built.interner.tenants));
         let keeper = last_good.keep();
         if let Some(keeper) = &keeper {
-            keeper.tell(Some(built.units), &built.files.addresses);
+            keeper.tell(built.units, &built.files.addresses);
         }
         let files = Arc::new(built.files);
         Ok(Self {
@@ -185,7 +184,7 @@ impl Control {
             loads: Mutex::new(Loads {
                 router: built.router,
                 sources,
-                told: built.warnings,
+                findings: built.findings,
             }),
             keeper,
             uncovered: ArcSwap::from_pointee(uncovered),
@@ -230,32 +229,9 @@ impl Control {
         };
         match build::read(loaded, Basis::Running(previous), now) {
             Ok(read) => {
-                let InForce {
-                    changed,
-                    refused,
-                    uncovered,
-                } = self.put_in_force(&read, &loads.router);
-                let mut warnings = read.warnings;
-                warnings.extend(uncovered);
-                let report = ReloadReport {
-                    generation: self.published.load().generation,
-                    changed,
-                    needs_restart: needs_restart(&self.started, &read.router),
-                    warnings,
-                    refused,
-                    took: begun.elapsed(),
-                };
-                let size = lock(&self.state).size();
-                log::report(&report, &loads.told, &size);
-                let refused = report.refused.len();
-                self.metrics.control.reload_succeeded(now, size, refused);
-                self.note_uncovered(Uncovered::of(&self.published.load_full()));
-                self.note(now, Outcome::Loaded(report.clone()));
-                loads.router = read.router;
-                sources.extend(read.folders);
+                sources.extend(read.folders.iter().cloned());
                 loads.sources = sources;
-                loads.told.clone_from(&report.warnings);
-                Ok(report)
+                Ok(self.finish_load(read, &mut loads, (begun, now)))
             }
             Err(errors) => {
                 log::refusal(&errors, before.generation);
@@ -269,6 +245,36 @@ impl Control {
                 Err(errors)
             }
         }
+    }
+
+    /// Puts what was read in force, and reports it.
+    fn finish_load(
+        &self,
+        read: Read,
+        loads: &mut Loads,
+        (begun, now): (Instant, SystemTime),
+    ) -> ReloadReport {
+        let InForce { changed, findings } = self.put_in_force(&read, &loads.router);
+        let report = ReloadReport {
+            generation: self.published.load().generation,
+            changed,
+            needs_restart: needs_restart(&self.started, &read.router),
+            warnings: findings.warnings(),
+            refused: findings.refused(),
+            took: begun.elapsed(),
+        };
+        let size = lock(&self.state).size();
+        log::report(&report, &loads.findings.warnings(), &size);
+        self.metrics
+            .control
+            .reload_succeeded(now, size, report.refused.len());
+        let snapshot = self.published.load_full();
+        if self.uncovered.load().generation != snapshot.generation {
+            self.note_uncovered(Uncovered::of(&snapshot));
+        }
+        self.note(now, Outcome::Loaded(report.clone()));
+        (loads.router, loads.findings) = (read.router, findings);
+        report
     }
 
     /// Gives DNS names of endpoints other addresses. Reads no file.
@@ -285,10 +291,10 @@ impl Control {
         };
         self.publish(&mut state, snapshot);
         self.files.store(Arc::clone(&state.files));
-        self.order_checks(checks::orders(&old_files, &state.files));
+        self.order_checks(checks::orders(&old_files.all(), &state.files.all()));
         state.release(&replaced);
         if let Some(keeper) = &self.keeper {
-            keeper.tell(None, &state.files.addresses);
+            keeper.tell(Units::default(), &state.files.addresses);
         }
         self.metrics.control.registry_size(state.registry_size());
     }
@@ -366,7 +372,7 @@ impl Control {
         let state = lock(&self.state);
         let first = self.health.set(health).is_ok();
         debug_assert!(first, "endpoints are checked once");
-        self.order_checks(checks::orders(&FileRules::default(), &state.files));
+        self.order_checks(checks::orders(&[], &state.files.all()));
     }
 
     /// To be called with `state` locked, so that no order overtakes another.
@@ -508,11 +514,12 @@ impl Control {
             certificates,
             fresh,
             changed,
-            refused,
+            old,
+            new,
+            findings,
             units,
         } = merged;
-        new_files.succeed(files);
-        let uncovered = uncovered::warnings(&new_files, &certificates, &read.router);
+        files::succeed(&old, &new);
         let mut edit = Edit {
             table,
             files: &new_files,
@@ -527,8 +534,22 @@ impl Control {
             read.router == *router && read.error_pages == snapshot.settings.error_pages;
         let same_certificates = Arc::ptr_eq(&certificates, &snapshot.certificates);
         let changed = changed || !same_router || !same_certificates;
-        let old_files = std::mem::replace(files, Arc::new(new_files));
+        *files = Arc::new(new_files);
         if changed {
+            let mut targets = old.iter().chain(&new).flat_map(|it| &it.targets);
+            let uncovered = self.uncovered.load();
+            // That spares a walk over all routes.
+            if read.scope.is_some()
+                && uncovered.generation == snapshot.generation
+                && outcome.left_out.is_empty()
+                && outcome.back.is_empty()
+                && !targets.any(|it| uncovered::is_uncovered(it, snapshot))
+            {
+                self.note_uncovered(Uncovered {
+                    generation: snapshot.generation + 1,
+                    ..Uncovered::clone(&uncovered)
+                });
+            }
             let settings = match same_router {
                 true => Arc::clone(&snapshot.settings),
                 false => Arc::new(build::settings(&read.router, read.error_pages.clone())),
@@ -537,7 +558,10 @@ impl Control {
                 generation: snapshot.generation + 1,
                 routes: table,
                 unavailable: snapshot.unavailable.clone(),
-                automatic: snapshot.automatic.after_reload(&certificates),
+                automatic: match read.scope {
+                    Some(_) => Arc::clone(&snapshot.automatic),
+                    None => snapshot.automatic.after_reload(&certificates),
+                },
                 challenges: Arc::clone(&snapshot.challenges),
                 certificates,
                 settings,
@@ -545,20 +569,16 @@ impl Control {
             self.publish(&mut state, snapshot);
         }
         self.files.store(Arc::clone(&state.files));
-        self.order_checks(checks::orders(&old_files, &state.files));
+        self.order_checks(checks::orders(&old, &new));
         state.release(&outcome.released);
-        state.release(&old_files.upstreams);
+        old.iter().for_each(|it| state.release(&it.upstreams));
         let size = state.registry_size();
         self.metrics.control.registry_size(size);
         log::left_out(&outcome);
         if let Some(keeper) = &self.keeper {
-            keeper.tell(Some(units), &state.files.addresses);
+            keeper.tell(units, &state.files.addresses);
         }
-        InForce {
-            changed,
-            refused,
-            uncovered,
-        }
+        InForce { changed, findings }
     }
 
     fn publish(&self, state: &mut State, snapshot: Snapshot) {

@@ -83,9 +83,11 @@ pub async fn refresh_names(control: Arc<Control>, metrics: Arc<Metrics>) {
             let control = Arc::clone(&control);
             let _ = tokio::task::spawn_blocking(move || control.apply_addresses(&changed)).await;
         }
+        if files.addresses.is_empty() {
+            continue;
+        }
         let users = files
-            .upstreams
-            .iter()
+            .upstreams()
             .flat_map(|it| it.names().map(|name| (&it.tenant, name)));
         let due = schedule.take_due(users, now, MOST_AT_ONCE - lookups.len());
         if !due.is_empty() {

@@ -117,7 +117,7 @@ impl Before<'_> {
     ) -> Option<Made> {
         match self {
             Self::Running(rules) => {
-                let made = rules.by_file(file)?;
+                let made = Made::clone(rules.by_file(file)?);
                 for upstream in &made.upstreams {
                     interner.use_again(upstream);
                 }

@@ -2,6 +2,7 @@
 
 mod checks;
 mod one_for_itself;
+mod partial;
 mod registry;
 mod registry_beside_files;
 

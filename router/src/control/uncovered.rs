@@ -8,9 +8,11 @@ use config::route::HostMatch;
 use config::router::RouterConfig;
 
 use super::Control;
-use super::files::{FileRule, FileRules};
-use crate::route::Origin;
+use super::files::FileRule;
+use super::load::RouteWarning;
+use super::standing::Made;
 use crate::route::snapshot::Snapshot;
+use crate::route::{Origin, RouteTarget};
 use crate::tls::{CertificateStore, FIRST_CERTIFICATE};
 
 /// Names that are kept for whoever asks; the rest is counted.
@@ -25,6 +27,8 @@ pub struct Uncovered {
     pub files: Names,
     /// Of the registry.
     pub registry: Names,
+    /// That of the last snapshot for which this holds.
+    pub(super) generation: u64,
 }
 
 /// Names, of which there may be very many.
@@ -40,7 +44,7 @@ impl Uncovered {
     pub(super) fn of(snapshot: &Snapshot) -> Self {
         let (mut files, mut registry) = (Vec::new(), Vec::new());
         for target in snapshot.routes.iter() {
-            if target.needs_certificate() && !snapshot.covers_some(&target.host) {
+            if is_uncovered(target, snapshot) {
                 match target.origin {
                     Origin::File { .. } => files.push(&target.host),
                     Origin::Registry => registry.push(&target.host),
@@ -50,6 +54,7 @@ impl Uncovered {
         Self {
             files: Names::of(files),
             registry: Names::of(registry),
+            generation: snapshot.generation,
         }
     }
 
@@ -73,20 +78,24 @@ impl Names {
     }
 }
 
+pub(super) fn is_uncovered(target: &RouteTarget, snapshot: &Snapshot) -> bool {
+    target.needs_certificate() && !snapshot.covers_some(&target.host)
+}
+
 /// A line for each rule of a file that no certificate covers. Where there is none at all, that is said
 /// already.
 pub(super) fn warnings(
-    files: &FileRules,
+    files: &[Arc<Made>],
     certificates: &CertificateStore,
     router: &RouterConfig,
-) -> Vec<String> {
+) -> Vec<RouteWarning> {
     let acme = router.acme.as_ref();
     let help = match acme {
         Some(_) => "list a wildcard that covers it in `acme.dns.names`",
         None if certificates.is_empty() => return Vec::new(),
         None => FIRST_CERTIFICATE,
     };
-    let uncovered = files.targets.iter().filter(|it| {
+    let uncovered = files.iter().flat_map(|it| &it.targets).filter(|it| {
         it.needs_certificate()
             && !certificates.covers_some(&it.host)
             && !acme.is_some_and(|acme| acme.provides_for(&it.host))
@@ -95,19 +104,20 @@ pub(super) fn warnings(
     rules
         .map(|rule| {
             let (file, line, host) = (rule.file.display(), rule.line, rule.host);
-            format!("{file}:{line}: no certificate covers {host}: clients get a TLS error; {help}")
+            let text = format!(
+                "{file}:{line}: no certificate covers {host}: clients get a TLS error; {help}"
+            );
+            RouteWarning::new(&rule.file.into(), text)
         })
         .collect()
 }
 
 /// Looks again after each change of routes or certificates, for as long as the runtime lives.
 pub async fn look_for_uncovered(control: Arc<Control>) {
-    let mut seen = None;
     loop {
         let snapshot = control.published().load_full();
         let mut pause = PERIOD;
-        if seen != Some(snapshot.generation) {
-            seen = Some(snapshot.generation);
+        if control.uncovered().generation != snapshot.generation {
             let control = Arc::clone(&control);
             let look = tokio::task::spawn_blocking(move || {
                 let begun = Instant::now();

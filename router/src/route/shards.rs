@@ -17,7 +17,7 @@ const FANOUT: usize = 64;
 const BITS: u32 = FANOUT.trailing_zeros();
 
 /// Entries by a hash that the caller makes; what is equal is the caller's to say, too.
-pub(super) struct Shards<T> {
+pub(crate) struct Shards<T> {
     root: Arc<[Page<T>; FANOUT]>,
     length: usize,
 }
@@ -34,13 +34,13 @@ struct Slot<T> {
 }
 
 impl<T> Shards<T> {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.length
     }
 
     /// The entry under a hash that `is_it` accepts.
     #[inline]
-    pub(super) fn find(&self, hash: u64, is_it: impl Fn(&T) -> bool) -> Option<&T> {
+    pub(crate) fn find(&self, hash: u64, is_it: impl Fn(&T) -> bool) -> Option<&T> {
         let (page, shard) = place(hash);
         let slots: &[Slot<T>] = self.root[page][shard].as_ref()?;
         let mask = slots.len() - 1;
@@ -57,7 +57,7 @@ impl<T> Shards<T> {
     }
 
     /// Every entry, in no particular order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         let shards = self.root.iter().flat_map(|page| page.iter());
         let slots = shards.flatten().flat_map(|slots| slots.iter());
         slots.filter_map(|slot| slot.value.as_ref())
@@ -66,7 +66,7 @@ impl<T> Shards<T> {
 
 impl<T: Clone> Shards<T> {
     /// Adds an entry. That there is none that equals it is the caller's to know.
-    pub(super) fn insert(&mut self, hash: u64, value: T) {
+    pub(crate) fn insert(&mut self, hash: u64, value: T) {
         let shard = self.shard_mut(hash);
         let slots = match shard {
             None => shard.insert(empty(2)),
@@ -82,7 +82,7 @@ impl<T: Clone> Shards<T> {
     }
 
     /// Takes an entry out.
-    pub(super) fn remove(&mut self, hash: u64, is_it: impl Fn(&T) -> bool) -> Option<T> {
+    pub(crate) fn remove(&mut self, hash: u64, is_it: impl Fn(&T) -> bool) -> Option<T> {
         // Nothing is copied for an entry that is not there.
         self.find(hash, &is_it)?;
         let shard = self.shard_mut(hash);
@@ -104,7 +104,7 @@ impl<T: Clone> Shards<T> {
     }
 
     /// The entry under a hash that `is_it` accepts, to be changed in this copy alone.
-    pub(super) fn find_mut(&mut self, hash: u64, is_it: impl Fn(&T) -> bool) -> Option<&mut T> {
+    pub(crate) fn find_mut(&mut self, hash: u64, is_it: impl Fn(&T) -> bool) -> Option<&mut T> {
         self.find(hash, &is_it)?;
         let slots = Arc::make_mut(self.shard_mut(hash).as_mut()?);
         let at = position(slots, hash, is_it)?;

@@ -1,5 +1,6 @@
 //! What tells whether files changed.
 
+use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -12,23 +13,106 @@ use crate::files::is_nobodys;
 ///
 /// Inode and change time are part of it, because a file can be replaced by one of the same size and
 /// modification time (`cp -p`, `rsync -t`). Links are followed, so a swapped link counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Fingerprint(u64);
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Fingerprint(HashMap<PathBuf, u64>);
+
+/// What one look at the files has found.
+pub(super) enum Look {
+    Whole(Fingerprint),
+    /// Only these paths were looked at. One without a stamp does not exist.
+    Entries(Vec<(PathBuf, Option<u64>)>),
+}
+
+impl Look {
+    /// Looks only at `hinted`, unless a change of one of those may have changed what other paths lead to.
+    pub(super) fn take(sources: &[PathBuf], hinted: Option<BTreeSet<PathBuf>>) -> Self {
+        let is_source = |path: &Path| sources.iter().any(|it| it == path);
+        let entry = |path: PathBuf| match fs::symlink_metadata(&path) {
+            _ if is_source(&path) => None,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some((path, None)),
+            Ok(it)
+                if it.is_file()
+                    && is_read(&path)
+                    && !is_nobodys(&path)
+                    && path.parent().is_some_and(is_source) =>
+            {
+                Some((path, Some(file(Ok(it)))))
+            }
+            _ => None,
+        };
+        let entries = hinted.and_then(|it| it.into_iter().map(entry).collect());
+        entries.map_or_else(|| Self::Whole(Fingerprint::of(sources)), Self::Entries)
+    }
+}
 
 impl Fingerprint {
     pub(super) fn of(sources: &[PathBuf]) -> Self {
-        let mut sum = 0_u64;
+        let mut all = Self::default();
         for source in sources {
             match fs::metadata(source) {
                 Ok(metadata) if metadata.is_dir() => {
                     // Not the folder's own times: they change with every temporary file in it.
-                    sum = sum.wrapping_add(hash(source, &(metadata.dev(), metadata.ino())));
-                    sum = sum.wrapping_add(entries(source));
+                    all.add(source.clone(), hash(&(metadata.dev(), metadata.ino())));
+                    all.add_entries(source);
                 }
-                found => sum = sum.wrapping_add(file(source, found)),
+                found => all.add(source.clone(), file(found)),
             }
         }
-        Self(sum)
+        all
+    }
+
+    /// The paths that have come, gone or changed.
+    pub(super) fn differences(&self, look: &Look) -> Vec<PathBuf> {
+        let differs =
+            |path: &PathBuf, stamp: Option<&u64>| (self.0.get(path) != stamp).then(|| path.clone());
+        match look {
+            Look::Entries(entries) => Vec::from_iter(
+                entries
+                    .iter()
+                    .filter_map(|(path, it)| differs(path, it.as_ref())),
+            ),
+            Look::Whole(Self(now)) => {
+                let gone = self.0.keys().filter(|it| !now.contains_key(*it));
+                let changed = now.iter().filter_map(|(path, it)| differs(path, Some(it)));
+                changed.chain(gone.cloned()).collect()
+            }
+        }
+    }
+
+    pub(super) fn update(&mut self, look: Look) {
+        match look {
+            Look::Whole(now) => *self = now,
+            Look::Entries(entries) => {
+                for (path, stamp) in entries {
+                    match stamp {
+                        Some(stamp) => self.0.insert(path, stamp),
+                        None => self.0.remove(&path),
+                    };
+                }
+            }
+        }
+    }
+
+    /// Adds what somebody would look at in a folder. Folders in it count by being there: whoever looks into them names them as well.
+    fn add_entries(&mut self, folder: &Path) {
+        let Ok(entries) = fs::read_dir(folder) else {
+            return self.add(folder.to_owned(), hash(&"unreadable"));
+        };
+        let paths = entries.flatten().map(|entry| entry.path());
+        for path in paths.filter(|path| !is_nobodys(path)) {
+            let stamp = match fs::metadata(&path) {
+                Ok(it) if it.is_dir() => hash(&(it.dev(), it.ino())),
+                found if is_read(&path) => file(found),
+                _ => hash(&"there"),
+            };
+            self.add(path, stamp);
+        }
+    }
+
+    /// A path can be both a source and an entry of one, in either order.
+    fn add(&mut self, path: PathBuf, stamp: u64) {
+        let sum = self.0.entry(path).or_default();
+        *sum = sum.wrapping_add(stamp);
     }
 }
 
@@ -38,41 +122,24 @@ const READ: [&str; 9] = [
     "yaml", "yml", "crt", "cer", "cert", "pem", "key", "rsa", "ecdsa",
 ];
 
-/// The sum over what somebody would look at in a folder, in whatever order it comes. Folders in it
-/// count by being there: whoever looks into them names them as well.
-fn entries(folder: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(folder) else {
-        return hash(folder, &"unreadable");
-    };
-    entries
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| !is_nobodys(path))
-        .fold(0, |sum, path| {
-            let ending = path.extension().and_then(|ending| ending.to_str());
-            let is_read = ending.is_some_and(|it| READ.iter().any(|r| r.eq_ignore_ascii_case(it)));
-            sum.wrapping_add(match fs::metadata(&path) {
-                Ok(it) if it.is_dir() => hash(&path, &(it.dev(), it.ino())),
-                found if is_read => file(&path, found),
-                _ => hash(&path, &"there"),
-            })
-        })
+fn is_read(path: &Path) -> bool {
+    let ending = path.extension().and_then(|ending| ending.to_str());
+    ending.is_some_and(|it| READ.iter().any(|r| r.eq_ignore_ascii_case(it)))
 }
 
-fn file(path: &Path, metadata: io::Result<Metadata>) -> u64 {
+fn file(metadata: io::Result<Metadata>) -> u64 {
     match metadata {
         Ok(it) => {
             let place = (it.dev(), it.ino(), it.size(), it.mode());
             let times = (it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec());
-            hash(path, &(place, times))
+            hash(&(place, times))
         }
-        Err(error) => hash(path, &error.raw_os_error()),
+        Err(error) => hash(&error.raw_os_error()),
     }
 }
 
-fn hash(path: &Path, value: &impl Hash) -> u64 {
+fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    path.hash(&mut hasher);
     value.hash(&mut hasher);
     hasher.finish()
 }
@@ -155,6 +222,29 @@ mod tests {
         let swap = folder.path().join("..data_tmp");
         symlink("v2", &swap).unwrap();
         fs::rename(&swap, &data).unwrap();
-        assert_ne!(before, Fingerprint::of(&sources));
+        let look = Look::take(&sources, Some([data, swap].into()));
+        assert_eq!(before.differences(&look), [folder.path().join("a.yaml")]);
+    }
+
+    #[test]
+    fn a_look_at_hinted_entries_finds_what_a_whole_one_does() {
+        let folder = tempfile::tempdir().unwrap();
+        let sources = [folder.path().to_owned()];
+        let [kept, gone, new, temporary] =
+            ["a.yaml", "b.yaml", "c.yaml", "c.tmp"].map(|it| folder.path().join(it));
+        for file in [&kept, &gone, &temporary] {
+            fs::write(file, "").unwrap();
+        }
+        let mut known = Fingerprint::of(&sources);
+        fs::remove_file(&gone).unwrap();
+        fs::rename(&temporary, &new).unwrap();
+        let look = Look::take(
+            &sources,
+            Some([gone.clone(), new.clone(), temporary].into()),
+        );
+        assert!(matches!(look, Look::Entries(_)));
+        assert_eq!(known.differences(&look), [gone, new]);
+        known.update(look);
+        assert_eq!(known, Fingerprint::of(&sources));
     }
 }

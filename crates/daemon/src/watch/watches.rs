@@ -25,6 +25,9 @@ const CHANGES: AddWatchFlags = AddWatchFlags::IN_ATTRIB
     .union(AddWatchFlags::IN_MOVE_SELF)
     .union(AddWatchFlags::IN_DELETE_SELF);
 
+/// Beyond so many changed paths, everything is looked at.
+const MAX_HINTED: usize = 256;
+
 static SHARED: Mutex<Shared> = Mutex::new(Shared {
     inotify: None,
     listeners: BTreeMap::new(),
@@ -34,10 +37,17 @@ static SHARED: Mutex<Shared> = Mutex::new(Shared {
 /// The folders that the kernel tells one watcher about.
 pub(super) struct Watches {
     /// Told of changes.
-    hint: mpsc::Sender<()>,
+    hints: Arc<Hints>,
     number: u64,
     folders: BTreeSet<WatchDescriptor>,
     refused: bool,
+}
+
+/// What the kernel has told one watcher since its last look.
+struct Hints {
+    sender: mpsc::Sender<()>,
+    /// `None`: more has changed than can be named.
+    paths: Mutex<Option<BTreeSet<PathBuf>>>,
 }
 
 /// What all watchers of the process have in common.
@@ -45,7 +55,7 @@ struct Shared {
     /// `None`: nobody has needed it yet, or there was none left.
     inotify: Option<Arc<Inotify>>,
     /// Who hears of which folder, by the number of their [`Watches`].
-    listeners: BTreeMap<(WatchDescriptor, u64), mpsc::Sender<()>>,
+    listeners: BTreeMap<(WatchDescriptor, u64), (PathBuf, Arc<Hints>)>,
     /// Numbers that were given out.
     numbers: u64,
 }
@@ -55,11 +65,19 @@ impl Watches {
         let mut shared = Shared::lock();
         shared.numbers += 1;
         Self {
-            hint,
+            hints: Arc::new(Hints {
+                sender: hint,
+                paths: Mutex::new(None),
+            }),
             number: shared.numbers,
             folders: BTreeSet::new(),
             refused: false,
         }
+    }
+
+    /// The paths that the kernel has named since the last call. `None` if any other may have changed too.
+    pub(super) fn take_hinted(&self) -> Option<BTreeSet<PathBuf>> {
+        self.hints.paths().replace(BTreeSet::new())
     }
 
     /// Watches the folders of these paths, and no others. Says how long that took.
@@ -70,7 +88,7 @@ impl Watches {
         let mut shared = Shared::lock();
         for folder in wanted {
             // Those that are watched already, too: another folder may have taken their place.
-            match shared.listen(folder, self.number, &self.hint) {
+            match shared.listen(folder, self.number, &self.hints) {
                 Ok(watch) => drop(watched.insert(watch)),
                 // It may come yet: every look tries again.
                 Err(Errno::ENOENT | Errno::ENOTDIR) => {}
@@ -88,6 +106,22 @@ impl Watches {
         }
         self.folders = watched;
         begun.elapsed()
+    }
+}
+
+impl Hints {
+    fn add(&self, path: Option<PathBuf>) {
+        let mut paths = self.paths();
+        match (&mut *paths, path) {
+            (Some(paths), Some(path)) if paths.len() < MAX_HINTED => drop(paths.insert(path)),
+            _ => *paths = None,
+        }
+        // Full: there is a hint already.
+        let _ = self.sender.try_send(());
+    }
+
+    fn paths(&self) -> MutexGuard<'_, Option<BTreeSet<PathBuf>>> {
+        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -112,13 +146,12 @@ impl Shared {
         &mut self,
         folder: &Path,
         number: u64,
-        hint: &mpsc::Sender<()>,
+        hints: &Arc<Hints>,
     ) -> nix::Result<WatchDescriptor> {
         let only_folders = CHANGES | AddWatchFlags::IN_ONLYDIR;
         let watch = self.inotify()?.add_watch(folder, only_folders)?;
         self.listeners
-            .entry((watch, number))
-            .or_insert_with(|| hint.clone());
+            .insert((watch, number), (folder.to_owned(), Arc::clone(hints)));
         Ok(watch)
     }
 
@@ -164,14 +197,23 @@ fn hand_on(inotify: &Inotify) {
                 return;
             }
         };
-        let lost = |mask: AddWatchFlags| mask.contains(AddWatchFlags::IN_Q_OVERFLOW);
-        let all = events.iter().any(|event| lost(event.mask));
-        let changed: BTreeSet<WatchDescriptor> = events.iter().map(|event| event.wd).collect();
         let shared = Shared::lock();
-        for ((watch, _), hint) in &shared.listeners {
-            if all || changed.contains(watch) {
-                // Full: there is a hint already.
-                let _ = hint.try_send(());
+        for event in events {
+            if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
+                shared
+                    .listeners
+                    .values()
+                    .for_each(|(_, hints)| hints.add(None));
+            }
+            for (_, (folder, hints)) in shared.listeners.range((event.wd, 0)..=(event.wd, u64::MAX))
+            {
+                // A source without a directory is not spelled `./NAME`.
+                let folder = folder
+                    .strip_prefix(".")
+                    .ok()
+                    .filter(|it| it.as_os_str().is_empty())
+                    .unwrap_or(folder);
+                hints.add(event.name.as_ref().map(|name| folder.join(name)));
             }
         }
     }
