@@ -17,6 +17,7 @@ use super::adapters::Http2Client;
 use super::cancellations::{self, Cancellations, Sanction};
 use super::client::Client;
 use super::coalesce::{Coalesced, Flusher, coalesce};
+use super::h2_request::framing;
 use super::linger::linger;
 use super::log::Transaction;
 use super::peer::ClientStream as _;
@@ -27,6 +28,7 @@ use super::window::{self, Next, Window};
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
 use crate::upstream::Upload;
+use crate::wire::http1::head::Framing;
 use crate::worker::Worker;
 
 /// Bytes that a client may send on all of its streams together before we take them, beside what one
@@ -179,6 +181,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         loop {
             match self.accept(cx) {
                 ControlFlow::Continue(true) => continue,
+                // h2 sends new settings only when it is polled.
+                ControlFlow::Continue(false) if self.advance_window() => continue,
                 ControlFlow::Continue(false) => break,
                 ControlFlow::Break(()) => {
                     // The last words (GOAWAY) have to leave as well.
@@ -291,6 +295,11 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 let open = Open(Rc::clone(&self.streams));
                 let buffer = Rc::clone(&self.buffer);
                 let (parts, body) = request.into_parts();
+                if !body.is_end_stream()
+                    && let Ok(Framing::Length(length)) = framing(&parts, false)
+                {
+                    self.window.expect(length);
+                }
                 tokio::task::spawn_local(async move {
                     let streams = &open.0;
                     let body = Upload::new(body, &streams.taken);
@@ -364,10 +373,22 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         {
             return false;
         }
-        let all = CONNECTION_WINDOW + bytes - window::USUAL;
-        self.connection.set_target_window_size(all);
-
+        self.fit_connection_window(bytes);
         true
+    }
+
+    /// Widens the window for an announced upload. Returns whether it has.
+    fn advance_window(&mut self) -> bool {
+        let announce = |bytes| self.connection.set_initial_window_size(bytes).is_ok();
+        let granted = self
+            .window
+            .advance(|| self.client.socket.account(), announce);
+        granted.map(|it| self.fit_connection_window(it)).is_some()
+    }
+
+    fn fit_connection_window(&mut self, stream_bytes: u32) {
+        let all = CONNECTION_WINDOW + stream_bytes - window::USUAL;
+        self.connection.set_target_window_size(all);
     }
 
     /// Tells the client to open no more streams (GOAWAY, RFC 9113, section 6.8).

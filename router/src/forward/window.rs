@@ -11,6 +11,9 @@
 //! whose endpoint is slow no more is kept than without this. And should endpoints keep up first and
 //! stop then, what comes is bounded all the same: what a window has beyond the usual is lent, and a
 //! worker has so much to lend and no more. Each tenant has a share of that.
+//!
+//! Measuring takes round trips, in which TCP's slow start outgrows the usual window. So an upload that announces its length gets up to
+//! [`ADVANCE`] at once. As with HTTP/3, such credit may take only half of what a worker lends.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -19,6 +22,8 @@ use crate::limits::{Account, Claim, Shared};
 
 /// Bytes that a client may send on a stream before we take them. Envoy's edge default.
 pub(super) const USUAL: u32 = 64 * 1024;
+/// The most that is granted before the client has shown its speed: 80 Mbit/s from 100 ms away.
+const ADVANCE: u32 = 1024 * 1024;
 /// The most it grows to: 330 Mbit/s from 100 ms away, which is what the kernel grants over HTTP/1.1.
 const MOST: u32 = 4 * 1024 * 1024;
 /// No window is larger than a line of this speed fills, in bytes a second (1 Gbit/s): a client nearby
@@ -31,6 +36,8 @@ pub(super) const MOST_LENT: usize = 64 * 1024 * 1024;
 pub(super) struct Window {
     bytes: u32,
     line: Line,
+    /// What the largest announced upload needs, until that is granted or refused.
+    expected_bytes: u32,
     /// One for each time that it grew.
     claims: Vec<Claim>,
     /// The tenant's share had no room when it last tried to grow, and that was counted.
@@ -65,6 +72,7 @@ impl Window {
         Self {
             bytes: USUAL,
             line: Line::Unknown,
+            expected_bytes: 0,
             claims: Vec::new(),
             is_refused: false,
         }
@@ -103,6 +111,34 @@ impl Window {
             }
             _ => Next::Nothing,
         }
+    }
+
+    /// Notes the length that a request has announced.
+    pub(super) fn expect(&mut self, length: u64) {
+        // h2 renews a window only when half of it is used.
+        let needed_bytes = length.saturating_mul(2).min(ADVANCE.into()) as u32;
+        if length > u64::from(self.bytes) {
+            self.expected_bytes = self.expected_bytes.max(needed_bytes);
+        }
+    }
+
+    /// Grants what [`Self::expect`] has noted, and returns the new size. `announce` fails while the client has not acknowledged
+    /// the last SETTINGS, so the next call tries again.
+    pub(super) fn advance(
+        &mut self,
+        account: impl FnOnce() -> Rc<Account>,
+        announce: impl FnOnce(u32) -> bool,
+    ) -> Option<u32> {
+        let bytes = std::mem::take(&mut self.expected_bytes);
+        let growth = bytes.checked_sub(self.bytes).filter(|it| *it > 0)?;
+        let claim = account().try_claim(Shared::UploadCredit, growth as usize, MOST_LENT / 2)?;
+        if !announce(bytes) {
+            self.expected_bytes = bytes;
+            return None;
+        }
+        self.claims.push(claim);
+        self.bytes = bytes;
+        Some(bytes)
     }
 
     /// The PING has come back.
@@ -213,6 +249,24 @@ mod tests {
             .collect();
         assert_eq!(windows.last().map(|it| it.bytes), Some(USUAL));
         assert_eq!(after(20, 100 * MS, u64::MAX, &neighbour).bytes, MOST);
+    }
+
+    #[test]
+    fn announced_uploads_get_an_advance_and_leave_credit_for_a_fast_client() {
+        let [account, _neighbour] = Account::pair();
+        let advanced = |length, is_acknowledged| {
+            let mut window = Window::new();
+            window.expect(length);
+            assert_eq!(window.advance(|| Rc::clone(&account), |_| false), None);
+            window.advance(|| Rc::clone(&account), |_| is_acknowledged);
+            window
+        };
+        assert_eq!(advanced(USUAL.into(), true).bytes, USUAL);
+        assert_eq!(advanced(300_000, false).bytes, USUAL);
+        assert_eq!(advanced(300_000, true).bytes, 600_000);
+        let slow = Vec::from_iter((0..100).map(|_| advanced(u64::MAX, true)));
+        assert_eq!((slow[0].bytes, slow[99].bytes), (ADVANCE, USUAL));
+        assert_eq!(after(20, 100 * MS, u64::MAX, &account).bytes, MOST);
     }
 
     #[test]
