@@ -7,6 +7,7 @@ mod connect;
 mod endpoint;
 pub mod health;
 mod http2;
+mod placement;
 mod pool;
 mod presence;
 mod read_ahead;
@@ -19,6 +20,7 @@ pub(crate) use admission::{Admitted, Gate};
 pub(crate) use blame::HostId;
 pub(crate) use connect::{Wanted, connect};
 pub use endpoint::{Endpoint, Named, Retired, Upstream};
+pub(crate) use placement::{POD_HEADER, PodReport};
 pub(crate) use pool::{
     Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, PrivateSlot, Reuse, Tried,
     Verdict, authenticates_connection,

@@ -378,7 +378,7 @@ impl Mapping for Timeouts {
         );
         let connect = f.defaulted(
             "connect",
-            "Timeout for connecting to an endpoint, including TLS. It also limits how long the \
+            "Timeout for connecting to an endpoint, including TLS. An upstream's only endpoint gets ten times as long for its handshake. It also limits how long the \
              endpoint's host may leave a request unacknowledged (at least 1 s) before the \
              attempt fails and, where safe, is retried on another endpoint.",
             duration(),

@@ -5,7 +5,9 @@ use std::rc::Rc;
 use super::failure::Failure;
 use super::respond::Answer;
 use crate::settings::ReloadableSettings;
-use crate::upstream::{EndpointState, Gate, Http2Lease, Lease, NoEndpoint, Pools, Reuse, Tried};
+use crate::upstream::{
+    EndpointState, Gate, HostId, Http2Lease, Lease, NoEndpoint, Pools, Reuse, Tried,
+};
 
 /// How often a request is sent anew because an endpoint did not look at it. Each time may meet a
 /// connection that ends after few requests, and costs the endpoint next to nothing.
@@ -40,6 +42,14 @@ pub(crate) enum Reached {
 }
 
 impl Attempts {
+    /// Those of an HTTP request, which prefer the endpoints beside the pods of `host`.
+    pub(crate) fn for_host(host: HostId) -> Self {
+        Self {
+            tried: Tried::for_host(host),
+            ..Self::default()
+        }
+    }
+
     fn is_first(&self) -> bool {
         !self.again && self.unread == 0
     }

@@ -142,7 +142,7 @@ impl<'a, C: Downstream> Exchange<'a, C> {
             return Ok(Err(gone));
         }
         self.transfer.start();
-        let mut attempts = Attempts::default();
+        let mut attempts = Attempts::for_host(self.log.host);
         let mut owes_continue = E::omits_continue(head);
         loop {
             let mut endpoint = tokio::select! {
@@ -376,7 +376,12 @@ impl<'a, C: Downstream> Exchange<'a, C> {
             let edits = self.log.edits.as_deref();
             // h2 would queue any number of them for a client that does not read.
             let skips_informational = C::IS_MULTIPLEXED && self.informational >= MOST_INFORMATIONAL;
+            let upstream = &self.request.gate.upstream;
+            let mut report = None;
             let polled = endpoint.poll_head(room, cx, |head| {
+                if upstream.follows_placement() {
+                    report = head.pod_report();
+                }
                 if skips_informational && head.status() < 200 {
                     return Ok(());
                 }
@@ -411,6 +416,8 @@ impl<'a, C: Downstream> Exchange<'a, C> {
             if status >= 200 || status == 101 {
                 self.status = Some(status);
                 self.log.responded(status);
+                let pools = &self.request.worker.pools;
+                pools.responded(upstream, endpoint.active(), self.log.host, report);
                 self.body.forget();
                 break;
             }

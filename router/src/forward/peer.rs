@@ -20,7 +20,7 @@ use super::policy::RequestSettings;
 use super::respond::Answer;
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
-use crate::upstream::{Active, Gate, authenticates_connection};
+use crate::upstream::{Active, Gate, POD_HEADER, PodReport, authenticates_connection};
 use crate::wire::http1::head::Framing;
 use crate::wire::http1::is_forbidden_in_trailers;
 use crate::wire::http1::response::{RequestKind, ResponseFraming, ResponseHead};
@@ -228,6 +228,23 @@ impl Head<'_> {
             Self::Http1(head) => head.status,
             Self::Http2 { parts, .. } => parts.status.as_u16(),
         }
+    }
+
+    /// The ingress adds its report after any that the application has sent.
+    #[inline]
+    pub(super) fn pod_report(self) -> Option<PodReport> {
+        PodReport::parse(match self {
+            Self::Http1(head) => {
+                let mut fields = head.fields.iter();
+                fields
+                    .rfind(|it| it.name.eq_ignore_ascii_case(POD_HEADER))?
+                    .value
+            }
+            Self::Http2 { parts, .. } => {
+                let mut values = parts.headers.get_all(POD_HEADER).into_iter();
+                values.next_back()?.as_bytes()
+            }
+        })
     }
 
     /// Writes the fields that a client of HTTP/2 or HTTP/3 gets.

@@ -12,7 +12,7 @@ use config::route::HostMatch;
 const MANY_HOSTS: usize = 8;
 
 /// A request's host name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct HostId {
     /// FNV-1a. A collision only makes two of one tenant's hosts count as one.
     hash: u32,

@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, Upstream};
 use super::presence;
 use super::read_ahead::ReadAhead;
 use super::stream::Stream;
@@ -19,6 +19,9 @@ use crate::wire::proxy_protocol;
 
 /// How long an endpoint may take to reject the router's certificate, beyond the time that the handshake took.
 const REJECTION_WAIT: Duration = Duration::from_millis(250);
+
+/// How many times `timeouts.connect` the handshake with an upstream's only endpoint may take.
+const ONLY_ENDPOINT_FACTOR: u32 = 10;
 
 /// Why an endpoint could not be connected to.
 #[derive(Debug, Error)]
@@ -88,7 +91,14 @@ pub(crate) async fn connect_to_check(
         .filter(|it| it.has_client_certificate());
     let mutual = mutual.map(UpstreamTls::with_own_sessions);
     let (tls, begun) = (mutual.as_ref().or(endpoint.tls.as_deref()), Instant::now());
-    let mut stream = connect_with(endpoint, tls, endpoint.protocol.into(), timeout).await?;
+    let mut stream = connect_with(
+        endpoint,
+        tls,
+        endpoint.protocol.into(),
+        timeout.into(),
+        || (),
+    )
+    .await?;
     if let (Some(_), Stream::Tls(session)) = (&mutual, &mut stream) {
         // In TLS 1.3 the client finishes its handshake before the server has seen its certificate.
         let took = begun.elapsed();
@@ -106,25 +116,67 @@ pub(crate) async fn connect_to_check(
     Ok(stream)
 }
 
-/// Connects, TLS included, within `timeout`.
+/// How long a connection may take.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConnectTimeouts {
+    pub(super) tcp: Duration,
+    /// Including the handshakes of TLS and HTTP/2.
+    pub(super) total: Duration,
+}
+
+impl ConnectTimeouts {
+    /// If the only endpoint's host accepts the connection, the endpoint is slow and not gone, and giving up gains nothing.
+    pub(super) fn of(upstream: &Upstream, connect: Duration) -> Self {
+        let factor = match upstream.endpoints.len() {
+            1 => ONLY_ENDPOINT_FACTOR,
+            _ => 1,
+        };
+        Self {
+            tcp: connect,
+            total: connect.saturating_mul(factor),
+        }
+    }
+}
+
+impl From<Duration> for ConnectTimeouts {
+    fn from(timeout: Duration) -> Self {
+        Self {
+            tcp: timeout,
+            total: timeout,
+        }
+    }
+}
+
+/// Connects, TLS included.
 pub(crate) async fn connect(
     endpoint: &Endpoint,
     wanted: Wanted,
-    timeout: Duration,
+    timeouts: impl Into<ConnectTimeouts>,
 ) -> Result<Stream, ConnectError> {
-    connect_with(endpoint, endpoint.tls.as_deref(), wanted, timeout).await
+    connect_with(
+        endpoint,
+        endpoint.tls.as_deref(),
+        wanted,
+        timeouts.into(),
+        || (),
+    )
+    .await
 }
 
-async fn connect_with(
+/// Calls `accepted` when the TCP connection is established.
+pub(super) async fn connect_with(
     endpoint: &Endpoint,
     tls: Option<&UpstreamTls>,
     wanted: Wanted,
-    timeout: Duration,
+    timeouts: ConnectTimeouts,
+    accepted: impl FnOnce(),
 ) -> Result<Stream, ConnectError> {
     let attempt = async {
-        let tcp = TcpStream::connect(endpoint.address)
+        let tcp = tokio::time::timeout(timeouts.tcp, TcpStream::connect(endpoint.address))
             .await
+            .map_err(|_| ConnectError::Timeout)?
             .map_err(ConnectError::Tcp)?;
+        accepted();
         tcp.set_nodelay(true).map_err(ConnectError::Tcp)?;
         buffers::limit_unsent(&tcp).map_err(ConnectError::Tcp)?;
         // An HTTP/2 connection is always read, and its flow control is the bound.
@@ -148,7 +200,7 @@ async fn connect_with(
         }
         Ok(Stream::Tls(Box::new(stream)))
     };
-    tokio::time::timeout(timeout, attempt)
+    tokio::time::timeout(timeouts.total, attempt)
         .await
         .unwrap_or(Err(ConnectError::Timeout))
 }

@@ -103,6 +103,11 @@ impl Upstream {
         listed.filter_map(route::Endpoint::name)
     }
 
+    /// Whether the placement of pods may choose among its endpoints. Weights promise exact shares.
+    pub(crate) fn follows_placement(&self) -> bool {
+        self.endpoints.len() > 1 && self.weights.is_none()
+    }
+
     /// Whether its endpoints are reached by TLS.
     pub fn is_tls(&self) -> bool {
         self.endpoints.iter().any(|endpoint| endpoint.tls.is_some())

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::admission::{Gate, Permit};
-use super::connect::ConnectError;
+use super::connect::{ConnectError, ConnectTimeouts};
 use super::endpoint::Endpoint;
 use crate::limits::Limit;
 use crate::settings::ReloadableSettings;
@@ -44,6 +44,8 @@ pub(crate) struct Http2Pool {
     connections: RefCell<Vec<Rc<Connection>>>,
     /// Connections that are being made.
     connecting: Cell<usize>,
+    /// The endpoint's host has accepted one of those, and its handshake is under way.
+    is_accepted: Cell<bool>,
     /// Streams that the endpoint allowed on the last connection.
     allowed: Cell<usize>,
     /// Connections made so far; the next one's number.
@@ -79,6 +81,7 @@ impl Http2Pool {
             connections: RefCell::default(),
             refused_until: Cell::new(0),
             connecting: Cell::new(0),
+            is_accepted: Cell::new(false),
             allowed: Cell::new(USUAL_STREAMS),
             made: Cell::new(0),
             trusted: Cell::new(0),
@@ -101,7 +104,9 @@ impl Http2Pool {
         {
             return Ok((place?, true));
         }
-        let deadline = Instant::now() + settings.timeouts.connect;
+        let timeouts = ConnectTimeouts::of(&gate.upstream, settings.timeouts.connect);
+        let started = Instant::now();
+        let mut timeout = timeouts.tcp;
         loop {
             // If a stream is free, the next in line has been called for it.
             if self.first_free(timers.now()).is_none() && self.may_connect() {
@@ -113,21 +118,28 @@ impl Http2Pool {
                 let open = self.connections.borrow().len() + self.connecting.get();
                 let may_be_wide = open <= MOST_WIDE && !permit.is_limited();
                 let account = may_be_wide.then_some(&gate.account);
-                let opened =
-                    connection::open(endpoint, descriptor, account, settings, timers).await?;
+                let accepted = || self.is_accepted.set(true);
+                let opened = connection::open(
+                    endpoint, descriptor, account, settings, timers, timeouts, accepted,
+                )
+                .await?;
                 return Ok((self.add(opened, permit, timers), false));
             }
-            let waited = tokio::time::timeout_at(deadline, self.line.wait()).await;
+            let waited = tokio::time::timeout_at(started + timeout, self.line.wait()).await;
             if let Some(place) = self.free(gate, timers) {
                 self.call_next(timers.now());
                 return Ok((place?, true));
             }
-            if waited.is_err() {
-                return Err(match self.connections.borrow().is_empty() {
-                    true => ConnectError::Timeout,
-                    false => ConnectError::Busy,
-                });
+            if waited.is_ok() {
+                continue;
             }
+            if !self.connections.borrow().is_empty() {
+                return Err(ConnectError::Busy);
+            }
+            if !self.is_accepted.get() || timeout == timeouts.total {
+                return Err(ConnectError::Timeout);
+            }
+            timeout = timeouts.total;
         }
     }
 
@@ -243,6 +255,7 @@ impl Drop for Waiting<'_> {
 impl Drop for Connecting<'_> {
     fn drop(&mut self) {
         self.0.connecting.set(self.0.connecting.get() - 1);
+        self.0.is_accepted.set(false);
         // Its request may have left before there was a connection: somebody else has to make it.
         self.0.line.call();
     }

@@ -4,6 +4,7 @@
 //! in, first out: the others age and are closed before the ingress closes them (its default is
 //! 75 s), which is what makes a request on a dying connection rare.
 
+mod choice;
 mod ejection;
 mod handshakes;
 mod private;
@@ -21,11 +22,11 @@ use hashbrown::HashMap;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::admission::{Admission, Descriptor, Gate, Permit};
-use super::balance::{Balance, LeastOfTwo, Load, Weighted};
-use super::blame::Blame;
-use super::connect::{ConnectError, Wanted, connect};
+use super::blame::{Blame, HostId};
+use super::connect::{ConnectError, ConnectTimeouts, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
+use super::placement::{Backlog, NodeSubnet, Placement};
 use super::presence::is_gone;
 use super::receive_buffer::ReceiveBuffer;
 use super::rest::Rest;
@@ -60,13 +61,14 @@ pub(crate) struct Pools {
     has_suspects: Cell<bool>,
     /// By id, as are `endpoints`. Both hold what is in use or was lately, and nothing else, so that
     /// walking over them costs what the traffic is and not what there are routes.
-    upstreams: RefCell<HashMap<u64, UpstreamState>>,
+    upstreams: RefCell<HashMap<u64, Rc<UpstreamState>>>,
     endpoints: RefCell<HashMap<u64, Rc<EndpointState>>>,
 }
 
 struct UpstreamState {
     upstream: Arc<Upstream>,
-    endpoints: Rc<[Rc<EndpointState>]>,
+    endpoints: Box<[Rc<EndpointState>]>,
+    placement: Placement,
 }
 
 /// What one worker knows of one endpoint.
@@ -74,6 +76,9 @@ pub(crate) struct EndpointState {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) http2: Http2Pool,
     active: Cell<usize>,
+    backlog: Backlog,
+    /// The node that it has reported, while it is in use.
+    node: Cell<Option<NodeSubnet>>,
     handshakes: Handshakes,
     rest: Rest,
     blame: Blame,
@@ -118,11 +123,15 @@ pub(crate) struct Active {
     state: Rc<EndpointState>,
     /// The endpoint was chosen though it is ejected, because no other was left.
     while_ejected: bool,
+    /// It counts in the endpoint's backlog.
+    is_waiting: Cell<bool>,
 }
 
 /// The endpoints that one request has tried.
 #[derive(Default)]
 pub(crate) struct Tried {
+    /// The request's host name, if it speaks HTTP.
+    host: Option<HostId>,
     /// These refused or lost a connection, so another attempt is quick and may succeed.
     retryable: Vec<u64>,
     failed: Vec<u64>,
@@ -183,7 +192,7 @@ impl Pools {
             let Some(state) = self.choose(upstream, settings, tried) else {
                 return Err(NoEndpoint { last });
             };
-            let active = state.active();
+            let active = state.active(self.timers.now());
             if let Some(idle) = state.take_idle(reuse, self.timers.now()) {
                 return Ok(idle.lease(active, permit));
             }
@@ -219,7 +228,8 @@ impl Pools {
         if let Some(idle) = state.take_idle(reuse, now) {
             return Ok((idle, true));
         }
-        let connecting = turn.connect(|| connect(&state.endpoint, Wanted::Http1, timeouts.connect));
+        let within = ConnectTimeouts::of(&gate.upstream, timeouts.connect);
+        let connecting = turn.connect(|| connect(&state.endpoint, Wanted::Http1, within));
         let stream = connecting
             .await
             .inspect_err(|error| self.failed(state, error, timeouts.endpoint_rest))?;
@@ -253,7 +263,7 @@ impl Pools {
                 last = Some(error);
                 continue;
             }
-            let active = endpoint.active();
+            let active = endpoint.active(self.timers.now());
             let place = endpoint
                 .http2
                 .place(&endpoint.endpoint, gate, settings, &self.timers);
@@ -321,41 +331,6 @@ impl Pools {
         }
     }
 
-    /// The endpoint for the next attempt. One that rests, or has no stream left, is used only if all
-    /// others are out: a guess that it is back beats a sure failure.
-    pub(crate) fn choose(
-        &self,
-        upstream: &Arc<Upstream>,
-        settings: &ReloadableSettings,
-        tried: &Tried,
-    ) -> Option<Rc<EndpointState>> {
-        let states = self.states(upstream);
-        let now = self.timers.now();
-        for state in states.iter().filter(|state| state.rest.is_over(now)) {
-            self.look_for(state, &self.admission.gate(upstream), settings);
-        }
-        let random = self.next_random();
-        let is_available = |i: usize| {
-            !states[i].rest.is_on() && !upstream.is_unhealthy(i) && !states[i].http2.is_full()
-        };
-        let choose = |is_candidate: &dyn Fn(usize) -> bool| {
-            let load = |i: usize| Load {
-                active: states[i].active.get(),
-                excluded: tried.has(&states[i]) || !is_candidate(i),
-            };
-            match &upstream.weights {
-                None => LeastOfTwo.choose(states.len(), load, random),
-                Some(weights) => Weighted(weights).choose(states.len(), load, random),
-            }
-        };
-        // During slow start an endpoint takes part in only some of the choices.
-        let draw = self.next_random() % 100;
-        choose(&|i| is_available(i) && draw < states[i].rest.weight(now))
-            .or_else(|| choose(&is_available))
-            .or_else(|| choose(&|_| true))
-            .map(|i| Rc::clone(&states[i]))
-    }
-
     /// Closes unused connections that are too old or that the endpoint has closed, and forgets what
     /// is retired, or at rest in every way. What a request still holds lives on with it.
     pub(crate) fn sweep(&self) {
@@ -367,10 +342,15 @@ impl Pools {
                 idle.expires > now && idle.descriptor.may_idle() && is_quiet(&mut idle.stream)
             });
             state.http2.sweep(now);
+            // Another node may take over its address meanwhile.
+            if !state.is_awake(now) {
+                state.node.set(None);
+            }
         }
         self.has_suspects
             .set(endpoints.values().any(|it| it.blame.is_suspect()));
         self.upstreams.borrow_mut().retain(|_, known| {
+            known.placement.sweep(now);
             !known.upstream.retired.get() && known.endpoints.iter().any(|it| it.is_awake(now))
         });
         endpoints.retain(|_, state| {
@@ -391,12 +371,12 @@ impl Pools {
         }
     }
 
-    fn states(&self, upstream: &Arc<Upstream>) -> Rc<[Rc<EndpointState>]> {
+    fn upstream_state(&self, upstream: &Arc<Upstream>) -> Rc<UpstreamState> {
         if let Some(known) = self.upstreams.borrow().get(&upstream.id) {
-            return Rc::clone(&known.endpoints);
+            return Rc::clone(known);
         }
         let mut endpoints = self.endpoints.borrow_mut();
-        let states: Rc<[Rc<EndpointState>]> = upstream
+        let states = upstream
             .endpoints
             .iter()
             .map(|endpoint| {
@@ -405,6 +385,8 @@ impl Pools {
                         endpoint: Arc::clone(endpoint),
                         http2: Http2Pool::default(),
                         active: Cell::new(0),
+                        backlog: Backlog::default(),
+                        node: Cell::new(None),
                         handshakes: Handshakes::default(),
                         rest: Rest::default(),
                         blame: Blame::default(),
@@ -414,12 +396,15 @@ impl Pools {
                 }))
             })
             .collect();
-        let known = UpstreamState {
+        let known = Rc::new(UpstreamState {
             upstream: Arc::clone(upstream),
-            endpoints: Rc::clone(&states),
-        };
-        self.upstreams.borrow_mut().insert(upstream.id, known);
-        states
+            endpoints: states,
+            placement: Placement::default(),
+        });
+        self.upstreams
+            .borrow_mut()
+            .insert(upstream.id, Rc::clone(&known));
+        known
     }
 
     /// How many upstreams and endpoints are remembered.
@@ -431,29 +416,21 @@ impl Pools {
     /// Which endpoints of an upstream rest.
     #[cfg(test)]
     fn rests(&self, upstream: &Arc<Upstream>) -> Vec<bool> {
-        let states = self.states(upstream);
+        let states = &self.upstream_state(upstream).endpoints;
         let rests = states.iter().map(|it| it.rest.is_on());
         rests.collect()
-    }
-
-    /// xorshift64 (Marsaglia, 2003): spreads load; nothing secret hangs on it.
-    fn next_random(&self) -> u64 {
-        let mut x = self.random.get();
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        self.random.set(x);
-        x
     }
 }
 
 impl EndpointState {
     /// Counts a request as active until the value is dropped.
-    pub(crate) fn active(self: &Rc<Self>) -> Active {
+    fn active(self: &Rc<Self>, now: u64) -> Active {
+        self.backlog.add(now);
         self.active.set(self.active.get() + 1);
         Active {
             state: Rc::clone(self),
             while_ejected: self.rest.is_on(),
+            is_waiting: Cell::new(true),
         }
     }
 
@@ -550,15 +527,29 @@ impl Active {
     pub(crate) fn endpoint(&self) -> &Rc<EndpointState> {
         &self.state
     }
+
+    fn stop_waiting(&self) {
+        if self.is_waiting.replace(false) {
+            self.state.backlog.remove();
+        }
+    }
 }
 
 impl Drop for Active {
     fn drop(&mut self) {
+        self.stop_waiting();
         self.state.active.set(self.state.active.get() - 1);
     }
 }
 
 impl Tried {
+    pub(crate) fn for_host(host: HostId) -> Self {
+        Self {
+            host: Some(host),
+            ..Self::default()
+        }
+    }
+
     /// Rules `state` out for this request's next attempt.
     pub(crate) fn add(&mut self, state: &EndpointState) {
         self.retryable.push(state.endpoint.id);

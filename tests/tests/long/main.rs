@@ -45,6 +45,7 @@ mod openstack;
 mod operations;
 mod packages;
 mod passthrough;
+mod placement;
 mod platform;
 mod playground;
 mod postgres;

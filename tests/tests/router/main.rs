@@ -30,6 +30,7 @@ mod mixes;
 mod multiplexing;
 mod no_ipv6;
 mod passthrough;
+mod placement;
 mod pooling;
 mod priorities;
 mod redirect;

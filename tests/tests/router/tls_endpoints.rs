@@ -8,9 +8,11 @@ use std::thread;
 
 use bytes::Bytes;
 use harness::clients::any::{Version, body};
-use harness::edge::{HOST, Upstream, route_file};
+use harness::edge::{Edge, HOST, Upstream, route_file};
+use harness::process::Process;
 use harness::tool::Tool;
 use http::Request;
+use nix::sys::signal::Signal;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -22,6 +24,7 @@ use crate::every_protocol::{
 };
 
 for_every_protocol! {
+    requests_wait_for_the_slow_handshake_of_an_only_endpoint,
     a_version_1_certificate_works_unverified_or_pinned_and_must_own_its_key,
     without_close_notify_the_framing_decides_whether_a_response_is_complete,
 }
@@ -140,26 +143,14 @@ fn without_close_notify_the_framing_decides_whether_a_response_is_complete(versi
 fn grpc_uses_http2_where_an_endpoint_offers_it_and_ejects_no_other(version: Version) {
     for (listen, expected) in [("http2", "HTTP/2.0"), ("", "HTTP/1.1")] {
         let edge = edge_for_all("grpc");
-        let (home, address) = (edge.folder(), edge.port(9001));
-        version_1(home, "back");
+        let address = edge.port(9001);
         let upstream = Upstream {
             tls: Some(format!("{{server_name: back.test, {UNVERIFIED}}}")),
             ..Upstream::plain("web", &[address])
         };
         edge.routes("acme", &route_file("acme", &[upstream], &[(HOST, "web")]))
             .unwrap();
-        let config = format!(
-            "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; server {{ listen {address} ssl {listen}; \
-             ssl_certificate back.crt; ssl_certificate_key back.key; return 200 $server_protocol; }} }}"
-        );
-        std::fs::write(home.join("nginx.conf"), config).unwrap();
-        let mut nginx = std::process::Command::new("nginx");
-        nginx
-            .args(["-e", "stderr", "-c", "nginx.conf", "-p"])
-            .arg(home);
-        let _nginx = harness::process::Process::start("nginx", nginx, None, home).unwrap();
-        harness::wait::until_true("NGINX", || std::net::TcpStream::connect(address).is_ok())
-            .unwrap();
+        let _nginx = start_nginx(&edge, listen);
         let router = edge.start().unwrap();
         for (kind, expected) in [
             ("grpc", expected),
@@ -179,4 +170,50 @@ fn grpc_uses_http2_where_an_endpoint_offers_it_and_ejects_no_other(version: Vers
             0
         );
     }
+}
+
+fn requests_wait_for_the_slow_handshake_of_an_only_endpoint(version: Version) {
+    for protocol in ["http1", "http2"] {
+        let mut edge = edge_for_all("slow-handshake");
+        edge.more = "timeouts: {connect: 1s}\n".to_owned();
+        let upstream = Upstream {
+            protocol,
+            tls: Some(format!("{{server_name: back.test, {UNVERIFIED}}}")),
+            ..Upstream::plain("web", &[edge.port(9001)])
+        };
+        edge.routes("acme", &route_file("acme", &[upstream], &[(HOST, "web")]))
+            .unwrap();
+        let mut nginx = start_nginx(&edge, "http2");
+        let _router = edge.start().unwrap();
+        let clients = [(); 3].map(|()| edge.client(version, HOST).unwrap());
+        nginx.signal(Signal::SIGSTOP);
+        let requests =
+            clients.map(|mut it| thread::spawn(move || it.exchange(get("/")).unwrap().status()));
+        // The stall is what is tested: it must outlast the connect timeout.
+        thread::sleep(std::time::Duration::from_millis(1500));
+        nginx.signal(Signal::SIGCONT);
+        assert_eq!(
+            requests.map(|it| it.join().unwrap()),
+            [200; 3],
+            "{protocol}"
+        );
+    }
+}
+
+/// Listens on port 9001 with TLS, and responds with the HTTP version of the request.
+fn start_nginx(edge: &Edge, listen: &str) -> Process {
+    let (home, address) = (edge.folder(), edge.port(9001));
+    version_1(home, "back");
+    let config = format!(
+        "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; server {{ listen {address} ssl {listen}; \
+         ssl_certificate back.crt; ssl_certificate_key back.key; return 200 $server_protocol; }} }}"
+    );
+    std::fs::write(home.join("nginx.conf"), config).unwrap();
+    let mut nginx = std::process::Command::new("nginx");
+    nginx
+        .args(["-e", "stderr", "-c", "nginx.conf", "-p"])
+        .arg(home);
+    let nginx = Process::start("nginx", nginx, None, home).unwrap();
+    harness::wait::until_true("NGINX", || std::net::TcpStream::connect(address).is_ok()).unwrap();
+    nginx
 }

@@ -20,7 +20,7 @@ use crate::limits::Account;
 use crate::settings::ReloadableSettings;
 use crate::timers::{Timer, Timers};
 use crate::upstream::admission::{Descriptor, Permit};
-use crate::upstream::connect::{ConnectError, Wanted, connect};
+use crate::upstream::connect::{ConnectError, ConnectTimeouts, Wanted, connect_with};
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::receive_buffer::round_trip;
 use crate::upstream::stream::Stream;
@@ -99,10 +99,12 @@ pub(super) async fn open(
     account: Option<&Rc<Account>>,
     settings: &ReloadableSettings,
     timers: &Rc<Timers>,
+    timeouts: ConnectTimeouts,
+    accepted: impl FnOnce(),
 ) -> Result<Opened, ConnectError> {
-    let patience = settings.timeouts.connect;
     let opening = async {
-        let stream = connect(endpoint, Wanted::Http2, patience).await?;
+        let tls = endpoint.tls.as_deref();
+        let stream = connect_with(endpoint, tls, Wanted::Http2, timeouts, accepted).await?;
         let window = Window::new(round_trip(stream.tcp()), account);
         let stream = Rc::new(RefCell::new(stream));
         let failed = |error| ConnectError::Tcp(io::Error::other(error));
@@ -143,7 +145,7 @@ pub(super) async fn open(
             idle: settings.timeouts.upstream_idle,
         })
     };
-    tokio::time::timeout(patience, opening)
+    tokio::time::timeout(timeouts.total, opening)
         .await
         .unwrap_or(Err(ConnectError::Timeout))
 }

@@ -53,6 +53,7 @@ impl Pools {
         }
         let blame = || {
             self.has_suspects.set(true);
+            self.upstream_state(upstream).placement.forget(host);
             state.blame.failed(host)
         };
         let reason = match verdict {
@@ -63,7 +64,8 @@ impl Pools {
                 }
                 state.blame.served(host);
                 if self.has_suspects.get() && upstream.endpoints.len() > 1 {
-                    self.states(upstream)
+                    self.upstream_state(upstream)
+                        .endpoints
                         .iter()
                         .for_each(|it| it.blame.served_elsewhere(host));
                 }
@@ -91,7 +93,7 @@ impl Pools {
     /// Whether half of the upstream's weight stays available without this endpoint. If another endpoint serves what it
     /// fails, half of the endpoints are enough.
     fn can_spare(&self, spared: &Rc<EndpointState>, upstream: &Arc<Upstream>) -> bool {
-        let states = self.states(upstream);
+        let states = &self.upstream_state(upstream).endpoints;
         let weights = upstream
             .weights
             .as_ref()

@@ -54,7 +54,11 @@ impl Pools {
             return None;
         }
         let permit = gate.connection().ok()?;
-        Some(private.idle.lease(private.endpoint.active(), permit))
+        Some(
+            private
+                .idle
+                .lease(private.endpoint.active(self.timers.now()), permit),
+        )
     }
 
     /// Keeps a connection for `owner` alone, in place of any other in `slot`.

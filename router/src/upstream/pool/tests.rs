@@ -242,7 +242,7 @@ async fn nobody_is_sent_to_an_endpoint_at_rest_before_it_is_back() {
                 passed += rest + Duration::from_secs(1);
                 scene.timers.tick(begun + passed);
                 assert_eq!(scene.lease(&upstream).await.address(), a);
-                let state = scene.pools.states(&upstream);
+                let state = &scene.pools.upstream_state(&upstream).endpoints;
                 let at_rest = state.iter().find(|it| it.endpoint.address == b).unwrap();
                 while at_rest.rest.is_on() && at_rest.rest.is_looked_for() {
                     tokio::task::yield_now().await;

@@ -81,9 +81,13 @@ impl Settings {
             http,
             stream: format!("{}\nmap_hash_max_size 2048;", get("stream-snippets", "")),
             host: get("server-snippets", "").to_owned(),
-            upstream: keepalive
-                .map(|it| format!("keepalive {it};"))
-                .unwrap_or_default(),
+            // Without a method, it takes turns. The original's default is `random two least_conn`.
+            upstream: (data["lb-method"]
+                .as_str()
+                .map(|it| format!("{it};"))
+                .into_iter())
+            .chain(keepalive.map(|it| format!("keepalive {it};")))
+            .collect(),
             server: format!(
                 "max_fails={} fail_timeout={}",
                 get("max-fails", "1"),
