@@ -1,7 +1,7 @@
 //! A packet's bytes, as the verifier allows them to be read.
 
 use aya_ebpf::programs::TcContext;
-use ebpf_common::packet::Frame;
+use ebpf_common::packet::{Frame, is_truncated};
 
 /// How much of a socket buffer is wanted in one piece: every header that is usually there.
 const PULLED_BYTES: u32 = 256;
@@ -33,7 +33,8 @@ impl Frame for Packet {
 }
 
 /// Brings the headers into the first piece of the buffer. Only where they are not: the helper makes
-/// the buffer writable, which copies one that somebody else looks at as well.
+/// the buffer writable, which copies one that somebody else looks at as well. It would also move payload out of the pages
+/// of every segment of a large transfer.
 #[inline(always)]
 pub(crate) fn pull(context: &TcContext) {
     let wanted = if context.len() < PULLED_BYTES {
@@ -41,7 +42,8 @@ pub(crate) fn pull(context: &TcContext) {
     } else {
         PULLED_BYTES
     };
-    if context.data() + wanted as usize > context.data_end() {
+    let (start, end) = (context.data(), context.data_end());
+    if start + wanted as usize > end && is_truncated(&Packet::new(start, end)) {
         // A failure leaves the headers unread, and nftables judges.
         let _ = context.pull_data(wanted);
     }

@@ -191,6 +191,14 @@ pub fn opens_connection<F: Frame>(frame: &F, heads: &Heads) -> bool {
         && matches!(opens(frame, heads), Ok(true))
 }
 
+/// Whether the frame ends before the last byte that [`parse`] reads.
+#[inline(always)]
+pub fn is_truncated<F: Frame>(frame: &F) -> bool {
+    let mut found = Heads::EMPTY;
+    let result = heads(frame, None, &mut found).and_then(|()| opens(frame, &found));
+    matches!(result, Err(Unparsed::Truncated))
+}
+
 /// Where a first fragment ends before it would say, it counts as one that does: nobody who answers sends such.
 #[inline(always)]
 fn opens<F: Frame>(frame: &F, heads: &Heads) -> Result<bool, Unparsed> {

@@ -1,7 +1,7 @@
 //! What must hold for whatever comes in by the wire. The fuzz target and the corpus test call it.
 
 use ebpf_common::decide::{Action, decide};
-use ebpf_common::packet::{Flow, parse};
+use ebpf_common::packet::{Flow, is_truncated, parse};
 use ebpf_common::table::Unparsed;
 
 use super::btf::Functions;
@@ -18,6 +18,11 @@ pub fn frame(frame: &[u8]) {
         let beginning = judged(&frame[..length]);
         let same = beginning == whole || beginning == Err(Unparsed::Truncated);
         assert!(same, "{beginning:?} of {length} bytes, {whole:?} of all");
+        // The program asks this before it decides whether to fetch the rest of the headers.
+        assert_eq!(
+            is_truncated(&&frame[..length]),
+            beginning == Err(Unparsed::Truncated)
+        );
     }
 }
 

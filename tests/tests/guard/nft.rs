@@ -377,6 +377,26 @@ fn a_change_before_the_first_look_is_told_too() {
 }
 
 #[test]
+fn a_change_of_a_large_set_is_told_also_after_an_update() {
+    let namespace = Namespace::new().unwrap();
+    let nodes = |count: u32| with_nodes((0..count).map(|n| (0x0a00_0000 + n).to_be_bytes()));
+    let (before, after) = (nodes(5000), nodes(5001));
+    let mut guard = open(&namespace, Ownership::Never);
+    guard.replace(&before).unwrap();
+    assert_eq!(drifted(&mut guard, &before), Vec::<String>::new());
+    script(
+        &namespace,
+        "add element inet nodeguard nodes4 { 192.0.2.99 }",
+    );
+    guard.update(&before, &after).unwrap();
+    let told = drifted(&mut guard, &after);
+    assert!(
+        told.len() == 1 && told[0].starts_with("set nodes4"),
+        "{told:?}"
+    );
+}
+
+#[test]
 fn others_who_change_their_own_tables_all_the_time_are_no_drift() {
     let namespace = Namespace::new().unwrap();
     let many = with_nodes((0..20_000_u32).map(|n| (0x0a00_0000 + n).to_be_bytes()));
