@@ -35,7 +35,7 @@ use crate::worker::Worker;
 /// stream has been granted beyond the usual. Uploads that wait must leave room for the others.
 const CONNECTION_WINDOW: u32 = 128 * window::USUAL;
 /// What tiny frames may cost h2 beyond their bytes: enough for a stream's window full of 10-byte messages.
-const FRAME_BUDGET: usize = 2 * 1024 * 1024;
+const FRAME_BUDGET: usize = 4 * 1024 * 1024;
 /// How long a window stays wide while nothing is uploaded.
 const WIDE: Duration = Duration::from_secs(2);
 

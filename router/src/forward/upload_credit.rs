@@ -7,7 +7,7 @@
 //! goes to connections that earn it by their speed, as with HTTP/2. Slow visitors therefore never take the windows of fast ones.
 //!
 //! The tenant pays for all credit that the client holds. QUIC cannot take credit back, but it need not renew what the client
-//! has used. The window therefore narrows only by bytes that were read: the last megabyte of an upload of known length
+//! has used. The window therefore narrows only by bytes that were read: the last window of an upload of known length
 //! returns all that it was lent. Any other upload leaves a surplus, and the connection is closed as soon as it is idle.
 
 use std::cell::RefCell;
@@ -18,8 +18,8 @@ use super::window::MOST_LENT;
 use crate::limits::{Account, Claim, Shared};
 use crate::quic::Connection;
 
-/// One stream's window: 80 Mbit/s from 100 ms away.
-pub(crate) const STREAM_BYTES: u32 = 1 << 20;
+/// One stream's window: 160 Mbit/s from 100 ms away.
+pub(crate) const STREAM_BYTES: u32 = 2 << 20;
 /// The connection's window without uploads. It is not charged.
 pub(crate) const BASE_BYTES: u32 = 128 << 10;
 /// The unit in which credit is lent. [`BASE_BYTES`] covers what rounding leaves out.

@@ -1,10 +1,10 @@
 //! How far a client of HTTP/2 may send ahead of what endpoints have taken.
 //!
-//! A stream's window is all that can come in one round trip, so the usual 64 KiB are 5 Mbit/s from
+//! A stream's window is all that can come in one round trip, so the usual 128 KiB are 10 Mbit/s from
 //! 100 ms away. It grows fourfold as long as a whole window is taken within two round trips:
 //!
 //! ```text
-//! 64 KiB --taken once--> PING --answered: the round trip--> taken in time? --> four times as much
+//! 128 KiB --taken once--> PING --answered: the round trip--> taken in time? --> four times as much
 //! ```
 //!
 //! That happens only if the client has used it up and endpoints keep up with the client. Of a client
@@ -20,8 +20,9 @@ use std::time::{Duration, Instant};
 
 use crate::limits::{Account, Claim, Shared};
 
-/// Bytes that a client may send on a stream before we take them. Envoy's edge default.
-pub(super) const USUAL: u32 = 64 * 1024;
+/// Bytes that a client may send on a stream before we take them. It covers three round trips of TCP's slow start. On a new connection,
+/// the client needs that long to acknowledge the first SETTINGS, and h2 sends no second one before.
+pub(super) const USUAL: u32 = 128 * 1024;
 /// The most that is granted before the client has shown its speed: 80 Mbit/s from 100 ms away.
 const ADVANCE: u32 = 1024 * 1024;
 /// The most it grows to: 330 Mbit/s from 100 ms away, which is what the kernel grants over HTTP/1.1.
@@ -30,7 +31,7 @@ const MOST: u32 = 4 * 1024 * 1024;
 /// needs none.
 const FASTEST: f64 = 125e6;
 /// Bytes that one worker lends to all of its clients together.
-pub(super) const MOST_LENT: usize = 64 * 1024 * 1024;
+pub(super) const MOST_LENT: usize = 128 * 1024 * 1024;
 
 /// The window that all streams of one connection have.
 pub(super) struct Window {
@@ -235,7 +236,7 @@ mod tests {
     #[test]
     fn a_slow_endpoint_gets_no_more_than_it_takes() {
         let lent = Rc::<Account>::default();
-        for (endpoint, most) in [(1000, USUAL), (30_000, USUAL), (300_000, 1024 * 1024)] {
+        for (endpoint, most) in [(1000, USUAL), (30_000, USUAL), (300_000, 2 * 1024 * 1024)] {
             let bytes = after(200, 100 * MS, endpoint, &lent).bytes;
             assert!(bytes <= most, "{endpoint}: {bytes}");
         }
