@@ -135,12 +135,15 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
   bench router    Compare the guarded router with current NGINX and HAProxy (Debian testing), Caddy and pingora-proxy: CPU time, system
                   calls, latency, load times and memory. Needs root; about 25 minutes. Writes docs/results/router.md.
 
-  bench visitor   Compare what a visitor on a slow line waits for with NGINX and Caddy: an urgent script behind images, a
-                  download with and without loss, and the start of a page. Also measures the share of a line that the
-                  router takes beside CUBIC. Needs root; about 15 minutes. Writes docs/results/visitor.md.
+  bench visitor   Compare what a visitor on a slow line waits for with NGINX, HAProxy and Caddy: an urgent script behind images,
+                  an API call beside a download, downloads, uploads, and the start of a page. Also measures the share of a line
+                  that the router takes beside CUBIC. Needs root; about 25 minutes. Writes docs/results/visitor.md.
 
   bench path      Compare the CPU time of a request from visitor to pod, through the router, the node guards and the
                   ingress, with NGINX and plain nftables. Needs root; a few minutes. Writes docs/results/path.md.
+
+  bench control   Compare the CPU time of a DNS query with Knot, and that of a new route file among 10,000 with that among 100.
+                  Needs root; a few minutes. Writes docs/results/control.md.
 
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
                   time to change a policy, and the cost of the idle daemon. Needs root; about 10 minutes. Writes
@@ -492,7 +495,8 @@ tool() {
 bench() {
     case ${1-} in
         router) shift; bench_beside router driver "$NEEDS_PEERS" "$@" ;;
-        visitor) shift; bench_in_namespaces visitor "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS procps:sysctl" "$@" ;;
+        visitor) shift; bench_in_namespaces visitor "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS procps:sysctl chromium:chromium" "$@" ;;
+        control) shift; bench_in_namespaces control "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS util-linux:taskset" "$@" ;;
         path) shift; bench_in_namespaces path "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS $NEEDS_GUARD" "$@" ;;
         nodeguard) shift; bench_in_namespaces nodeguard "$NEEDS_FIREWALLS" "$@" ;;
         encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
@@ -501,7 +505,7 @@ bench() {
         policies) bench_policies ;;
         volumes) shift; bench_volumes "$@" ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, visitor, path, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
+        *) wrong "bench: choose router, visitor, path, control, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
     esac
 }
 
@@ -531,7 +535,7 @@ bench_beside() {
     shift 3
     # shellcheck disable=SC2086
     set_up rust $NEEDS_BUILD $NEEDS_EDGE $needs
-    [ "$what" != router ] || stage 'NGINX, HAProxy and Caddy' unpack_peers
+    [ "$what" != router ] || stage peers unpack_peers
     case " $* " in
         *' --help '*) ;;
         *' --router'[\ =]*) [ "$what" != router ] || [ -x "$target/release/nodeguard" ] || stage 'build for release' build_shipped ;;
@@ -550,7 +554,7 @@ bench_in_namespaces() {
     [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces: run sudo ./x bench $what"
     # shellcheck disable=SC2086
     set_up rust $NEEDS_BUILD $needs
-    case $what in visitor | path) stage 'NGINX, HAProxy and Caddy' unpack_peers ;; esac
+    case $what in visitor | path | control) stage peers unpack_peers ;; esac
     # What is measured is built as it ships. The driver is not measured, and shares its dependencies with the tests.
     stage 'build for release' build_shipped
     # With a test among the targets, crates get the features that `./x test` builds them with.

@@ -57,7 +57,7 @@ packages_for() {
             hosts | libvirt | openstack) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
             qemu-*) echo "$NEEDS_QEMU $NEEDS_CONDA" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
-            benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD" ;;
+            benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD chromium:chromium" ;;
             *-release) echo git:git ;;
             debs) echo "$NEEDS_PACKAGES" ;;
             schemathesis | checkov | lexicon) echo 'python3-venv:/usr/lib/python3*/ensurepip/__main__.py' ;;

@@ -1,9 +1,9 @@
 # shellcheck shell=sh disable=SC2154 # target and the functions are those of ./x
-# The peers of `./x bench`: Debian testing's NGINX and HAProxy with their libraries, and Caddy, unpacked into a root directory
+# The peers of `./x bench`: Debian testing's NGINX, HAProxy, Knot, curl and dnsperf with their libraries, and Caddy, unpacked into a root directory
 # of their own and never installed. Read by ./x. Delete the directory to get newer versions.
 set -eu
 
-PEER_PACKAGES='nginx libnginx-mod-stream haproxy'
+PEER_PACKAGES='nginx libnginx-mod-stream haproxy knot curl dnsperf'
 
 unpack_peers() {
     unpack_debian_peers &&
@@ -15,7 +15,7 @@ unpack_peers() {
 unpack_peers_once() { mkdir -p "$target" && (flock 9 && unpack_peers) 9>"$target/peers.lock"; }
 
 unpack_debian_peers() (
-    [ ! -d "$target/peers" ] || exit 0
+    [ "$(cat "$target/peers/packages" 2>/dev/null)" != "$PEER_PACKAGES" ] || exit 0
     new=$target/peers.partial
     rm -rf "$new" && mkdir -p "$new/apt/lists/partial" "$new/apt/archives/partial" && cd "$new" && : >apt/status || exit
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${GATEHOUSE_MIRROR:-http://deb.debian.org/debian} testing main" \
@@ -25,5 +25,6 @@ unpack_debian_peers() (
     # shellcheck disable=SC2086 # a list of words
     apt-get "$@" update && apt-get "$@" install --yes --download-only --no-install-recommends $PEER_PACKAGES || exit
     for package in apt/archives/*.deb; do dpkg-deb -x "$package" . || exit; done
-    ln -s usr/lib/*-linux-gnu libraries && ln -s libraries/ld-linux*.so.? loader && rm -rf apt && mv "$new" "$target/peers"
+    ln -s usr/lib/*-linux-gnu libraries && ln -s libraries/ld-linux*.so.? loader && echo "$PEER_PACKAGES" >packages &&
+        rm -rf apt "$target/peers" && mv "$new" "$target/peers"
 )

@@ -161,9 +161,9 @@ run_scenario_function() {
 
 benches_scenario() {
     nextest 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard --package gatehouse-bench-rival || return
-    # These two run one round with the debug binaries. With `--workspace`, they share their dependencies with the tests.
+    # These three run one round with the debug binaries. With `--workspace`, they share their dependencies with the tests.
     export GATEHOUSE_PEERS="$target/peers"
-    nextest 'package(gatehouse-bench-visitor) + package(gatehouse-bench-path)' --no-fail-fast \
+    nextest 'package(gatehouse-bench-visitor) + package(gatehouse-bench-path) + package(gatehouse-bench-control)' --no-fail-fast \
         --workspace --exclude gatehouse-benches --exclude gatehouse-bench-rival --bin gatehouse-bench-visitor --test one_round
 }
 

@@ -64,7 +64,7 @@ impl Cluster {
         let spec = spec.map_err(|errors| anyhow!("the cluster file is invalid: {errors}"))?;
         let stack = Stack::choose(&spec, &BTreeMap::new());
         let mut stack = stack.map_err(|reasons| anyhow!(reasons.join("; ")))?;
-        if setup == Setup::Gatehouse {
+        if setup != Setup::Peer {
             stack.mutual_tls = MutualTls {
                 stage: Stage::Enforced,
                 router_ca: client_ca.to_owned(),

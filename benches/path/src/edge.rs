@@ -34,24 +34,26 @@ pub(crate) fn prepare(hosts: &Hosts) -> Result<Edge> {
 }
 
 impl EdgeProxy {
-    /// Starts the router, with the route that a worker's registrar announces.
+    /// Starts the router, with routes like those that the workers' registrars announce.
     pub(crate) fn start_router(edge: &mut Edge, hosts: &Hosts) -> Result<Self> {
         let registry = edge.ca.issue(&["127.0.0.1"], KeyKind::Ecdsa)?;
         registry.write(edge.folder(), "registry")?;
         let operator = edge.ca.issue_client("spiffe://gatehouse/operator/bench")?;
         operator.write(edge.folder(), "operator")?;
-        let routes = format!(
-            "tenant: bench
+        for placement in Placement::ALL {
+            let (name, host) = (placement.name(), placement.host());
+            let endpoints = serde_json::to_string(&hosts.node_ports(placement))?;
+            let routes = format!(
+                "tenant: bench
 upstreams:
-  ingress:
-    endpoints: ['{}']
+  {name}:
+    endpoints: {endpoints}
     tls: {{server_name: {INGRESS_NAME}, ca: ../ca.crt, client_certificate: true}}
-routes: [{{host: '{}', upstream: ingress}}]
-",
-            hosts.node_port(),
-            Placement::HOSTS
-        );
-        edge.routes("bench", &routes)?;
+routes: [{{host: {host}, upstream: {name}}}]
+"
+            );
+            edge.routes(name, &routes)?;
+        }
         REGISTRY.clone_into(&mut edge.more);
         let router = edge.start_under(&["sh", "-c", r#"exec "$0" "$@" >/dev/null"#])?;
         let arguments = "registry --registry https://127.0.0.1:8444 --ca ca.crt \
@@ -70,17 +72,19 @@ routes: [{{host: '{}', upstream: ingress}}]
             .ca
             .issue_mutual(&["edge.example.org"], KeyKind::Ecdsa)?;
         client.write(edge.folder(), "client")?;
-        let ingress = hosts.node_port();
-        let http = format!(
-            r#"access_log /dev/null combined buffer=64k;
-keepalive_requests 1000000000;
-upstream ingress {{ server {ingress}; keepalive 256; keepalive_timeout 55s; }}
+        let server = |placement: Placement| {
+            let (name, host) = (placement.name(), placement.host());
+            let endpoints = hosts.node_ports(placement).into_iter();
+            let endpoints = String::from_iter(endpoints.map(|it| format!("server {it}; ")));
+            format!(
+                r#"upstream {name} {{ {endpoints}keepalive 256; keepalive_timeout 55s; }}
 server {{
+    server_name {host};
     listen 443 ssl;
     ssl_certificate certs/site.crt;
     ssl_certificate_key certs/site.key;
     location / {{
-        proxy_pass https://ingress;
+        proxy_pass https://{name};
         proxy_ssl_verify on;
         proxy_ssl_trusted_certificate ca.crt;
         proxy_ssl_server_name on;
@@ -100,6 +104,11 @@ server {{
         proxy_set_header Forwarded "for=$remote_addr;host=$host;proto=https";
     }}
 }}"#
+            )
+        };
+        let servers = Placement::ALL.map(server).concat();
+        let http = format!(
+            "access_log /dev/null combined buffer=64k; keepalive_requests 1000000000;\n{servers}"
         );
         Ok(Self {
             process: peers.start_nginx(&hosts.edge.namespace, edge.folder(), &http)?,

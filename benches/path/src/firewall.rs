@@ -42,7 +42,11 @@ pub(crate) fn start_guards(hosts: &Hosts, cluster: &Cluster) -> Result<Vec<Guard
 
 /// Gives each host a conventional stateful firewall.
 pub(crate) fn load_plain_nftables(hosts: &Hosts) -> Result<()> {
-    let [first, second] = hosts.workers.each_ref().map(|it| it.v4);
+    let nodes = hosts
+        .workers
+        .each_ref()
+        .map(|it| it.v4.to_string())
+        .join(", ");
     let edge = hosts.edge.v4;
     let worker_table = format!(
         "table inet firewall {{
@@ -50,7 +54,7 @@ pub(crate) fn load_plain_nftables(hosts: &Hosts) -> Result<()> {
         type filter hook prerouting priority mangle; policy drop
         ct state established,related accept
         iif != eth0 accept
-        ip saddr {{ {first}, {second} }} accept
+        ip saddr {{ {nodes} }} accept
         ip saddr {edge} tcp dport {INGRESS_HTTPS} accept
     }}
 }}

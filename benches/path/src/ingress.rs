@@ -16,7 +16,7 @@ use provisioner::model::render::ingress::template;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, INGRESS_NAME, PEER_CERTIFICATE, PEER_CLIENT_CA};
-use crate::hosts::Hosts;
+use crate::hosts::{Hosts, Pod};
 use crate::load::{Load, Placement};
 
 /// The port of the applications' pods.
@@ -46,10 +46,11 @@ struct PodFiles<'a> {
 }
 
 impl Ingress {
-    /// Starts it with its files in the empty directory `home`.
+    /// Starts it in `network`, with its files in the empty directory `home`.
     pub(crate) fn start(
         cluster: &Cluster,
         hosts: &Hosts,
+        network: &Pod,
         credentials: &Credentials<'_>,
         peers: &Peers,
         home: &Path,
@@ -82,7 +83,7 @@ impl Ingress {
         reader.args(["-c", r#"exec cat "$0" >/dev/null"#]).arg(&log);
         Ok(Self {
             log_reader: Process::start("log-reader", reader, None, home)?,
-            nginx: peers.start_nginx_with(&hosts.ingress.namespace, home, &configuration)?,
+            nginx: peers.start_nginx_with(&network.namespace, home, &configuration)?,
             port: cluster.custom_ingress_port().unwrap_or(https_port),
         })
     }
@@ -90,7 +91,11 @@ impl Ingress {
 
 /// Fails if the ingress serves the edge host without a client certificate.
 pub(crate) fn check_mutual_tls(hosts: &Hosts, ca: &Ca) -> Result<()> {
-    let connect = || Version::H1.tls(ca).connect(hosts.node_port(), INGRESS_NAME);
+    let connect = || {
+        Version::H1
+            .tls(ca)
+            .connect(hosts.node_ports(Placement::Local)[0], INGRESS_NAME)
+    };
     // In TLS 1.3, the client's handshake ends before the server has checked for a certificate.
     let mut connection = hosts.edge.namespace.run(connect)?;
     let load = Load::ALL[0];
@@ -180,7 +185,7 @@ fn application_objects(hosts: &Hosts, placement: Placement) -> [Value; 3] {
     let backend = json!({"service": {"name": name, "port": {"number": 80}}});
     let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
     let rule = json!({"host": placement.host(), "http": {"paths": [path]}});
-    let address = hosts.application(placement).address;
+    let address = hosts.application.address;
     let subset = json!({"addresses": [{"ip": address}], "ports": [{"port": APPLICATION_PORT}]});
     let class = agent::ingress_guard::CLASS;
     [

@@ -1,12 +1,13 @@
 //! The visitor's requests.
 
 use std::fmt;
+use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use harness::tool::Tool;
 use serde::Serialize;
 
-use crate::hosts::Hosts;
+use crate::hosts::{Hosts, WORKERS};
 
 /// The requests in flight, each on a connection of its own.
 pub(crate) const CONNECTIONS: u32 = 16;
@@ -27,22 +28,26 @@ pub(crate) struct Load {
     pub(crate) requests: u32,
 }
 
-/// Where the pod runs.
+/// The workers to which the edge proxy may send a request. The pod runs on the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Placement {
-    /// On the ingress's worker.
+    /// All, as in a cluster.
+    Any,
+    /// Only the pod's.
     Local,
-    /// On another worker.
+    /// Only another one.
     Remote,
 }
 
 impl Load {
-    pub(crate) const ALL: [Self; 4] = [
-        Self::new(Placement::Local, 1, 10_000),
-        Self::new(Placement::Local, 64, 3_000),
-        Self::new(Placement::Remote, 1, 10_000),
-        Self::new(Placement::Remote, 64, 3_000),
+    pub(crate) const ALL: [Self; 6] = [
+        Self::new(Placement::Any, 1, 4_000),
+        Self::new(Placement::Any, 64, 1_200),
+        Self::new(Placement::Local, 1, 4_000),
+        Self::new(Placement::Local, 64, 1_200),
+        Self::new(Placement::Remote, 1, 4_000),
+        Self::new(Placement::Remote, 64, 1_200),
     ];
 
     const fn new(placement: Placement, response_kib: u32, requests: u32) -> Self {
@@ -81,15 +86,25 @@ impl Load {
 }
 
 impl Placement {
-    pub(crate) const ALL: [Self; 2] = [Self::Local, Self::Remote];
+    pub(crate) const ALL: [Self; 3] = [Self::Any, Self::Local, Self::Remote];
     /// The pattern of the applications' host names.
     pub(crate) const HOSTS: &str = "*.example.org";
 
     /// The name of the pod's Service and Ingress.
     pub(crate) fn name(self) -> &'static str {
         match self {
+            Self::Any => "any",
             Self::Local => "local",
             Self::Remote => "remote",
+        }
+    }
+
+    /// The indices of its workers.
+    pub(crate) fn workers(self) -> Range<usize> {
+        match self {
+            Self::Any => 0..WORKERS,
+            Self::Local => 0..1,
+            Self::Remote => 1..2,
         }
     }
 
@@ -101,8 +116,9 @@ impl Placement {
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pod = match self.placement {
-            Placement::Local => "Local pod",
-            Placement::Remote => "Pod on another worker",
+            Placement::Any => "Any worker",
+            Placement::Local => "The pod's worker",
+            Placement::Remote => "Another worker",
         };
         write!(f, "{pod}, {} KiB", self.response_kib)
     }

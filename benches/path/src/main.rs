@@ -30,9 +30,12 @@ use crate::setup::Setup;
 /// Measure the CPU time of a request from a visitor to a pod, against NGINX with plain nftables.
 #[derive(Parser)]
 struct PathBench {
-    /// Number of rounds; each measures both set-ups.
-    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=100))]
+    /// Number of rounds; each measures every set-up.
+    #[arg(long, default_value_t = 31, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
+    /// Measure only the rows whose name contains this text, such as "Another worker, 64".
+    #[arg(long, requires = "out")]
+    rows: Option<String>,
     /// Directory for path.md and path.json, instead of docs/results and target/results.
     #[arg(long)]
     out: Option<PathBuf>,
@@ -47,9 +50,14 @@ fn main() -> Result<()> {
     let machine = publication::machine(bench.rounds, bench.out.is_none(), false)?;
     let platforms = [
         Platform::start(Setup::Gatehouse, &peers, core).context("Gatehouse's set-up")?,
+        Platform::start(Setup::PlainFirewall, &peers, core)
+            .context("the set-up without the node guard")?,
         Platform::start(Setup::Peer, &peers, core).context("the peer set-up")?,
     ];
-    let loads = Load::ALL.into_iter();
+    let wanted = bench.rows.as_deref().unwrap_or_default();
+    let loads = Load::ALL
+        .into_iter()
+        .filter(|it| it.to_string().contains(wanted));
     let rows = loads.map(|load| measure(&platforms, load, bench.rounds));
     let rows = rows.collect::<Result<_>>()?;
     platforms.iter().try_for_each(Platform::check_protection)?;
@@ -66,13 +74,14 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn measure(platforms: &[Platform; 2], load: Load, rounds: u32) -> Result<Row> {
+fn measure(platforms: &[Platform; 3], load: Load, rounds: u32) -> Result<Row> {
     eprintln!("{load}");
     let results = rounds::interleave(rounds, platforms, |platform, _| platform.measure(load));
     let mut results = results.with_context(|| load.to_string())?;
     Ok(Row {
         load,
         gatehouse: results.remove(0),
+        plain_firewall: results.remove(0),
         peer: results.remove(0),
     })
 }

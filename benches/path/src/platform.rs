@@ -17,15 +17,15 @@ use crate::edge::{self, EdgeProxy};
 use crate::firewall;
 use crate::hosts::Hosts;
 use crate::ingress::{self, APPLICATION_PORT, Credentials, Ingress};
-use crate::load::{Load, Placement};
+use crate::load::Load;
 use crate::setup::Setup;
 
 /// Everything from the edge host to the pods.
 pub(crate) struct Platform {
     proxy: EdgeProxy,
-    ingress: Ingress,
-    applications: [Process; 2],
-    /// The node guards, the reader of the ingress's log, and the core's ksoftirqd.
+    ingresses: Vec<Ingress>,
+    application: Process,
+    /// The node guards, the readers of the ingresses' logs, and the core's ksoftirqd.
     other_pids: Vec<u32>,
     _guards: Vec<Guard>,
     hosts: Hosts,
@@ -47,7 +47,7 @@ impl Platform {
         let hosts = Hosts::new(setup)?;
         let mut files = edge::prepare(&hosts)?;
         let proxy = match setup {
-            Setup::Gatehouse => EdgeProxy::start_router(&mut files, &hosts)?,
+            Setup::Gatehouse | Setup::PlainFirewall => EdgeProxy::start_router(&mut files, &hosts)?,
             Setup::Peer => EdgeProxy::start_nginx(&files, &hosts, peers)?,
         };
         let cluster = Cluster::new(setup, &hosts, &proxy.client_ca)?;
@@ -55,24 +55,33 @@ impl Platform {
             certificate: &files.ca.issue(&[INGRESS_NAME], KeyKind::Ecdsa)?,
             client_ca: &proxy.client_ca,
         };
-        let home = create_directory(files.folder(), "ingress")?;
-        let ingress = Ingress::start(&cluster, &hosts, &credentials, peers, &home)?;
-        hosts.load_kube_proxy_rules(ingress.port)?;
-        let applications = [
-            start_application(&hosts, Placement::Local, peers, files.folder())?,
-            start_application(&hosts, Placement::Remote, peers, files.folder())?,
-        ];
+        let mut ingresses = Vec::new();
+        for (worker, pod) in hosts.workers.iter().zip(&hosts.ingresses) {
+            let home = create_directory(files.folder(), &worker.name)?;
+            ingresses.push(Ingress::start(
+                &cluster,
+                &hosts,
+                pod,
+                &credentials,
+                peers,
+                &home,
+            )?);
+        }
+        hosts.load_kube_proxy_rules(ingresses[0].port)?;
+        let application = start_application(&hosts, peers, files.folder())?;
         let mut guards = match setup {
             Setup::Gatehouse => firewall::start_guards(&hosts, &cluster)?,
-            Setup::Peer => firewall::load_plain_nftables(&hosts).map(|()| Vec::new())?,
+            Setup::PlainFirewall | Setup::Peer => {
+                firewall::load_plain_nftables(&hosts).map(|()| Vec::new())?
+            }
         };
         let mut other_pids = Vec::from_iter(guards.iter_mut().map(|it| it.process().pid()));
-        other_pids.push(ingress.log_reader.pid());
+        other_pids.extend(ingresses.iter().map(|it| it.log_reader.pid()));
         other_pids.extend(ksoftirqd(core));
         Ok(Self {
             proxy,
-            ingress,
-            applications,
+            ingresses,
+            application,
             other_pids,
             _guards: guards,
             hosts,
@@ -81,7 +90,7 @@ impl Platform {
     }
 
     pub(crate) fn measure(&self, load: Load) -> Result<Cost> {
-        // These requests fill the connection pools.
+        // These requests fill the connection pools, and show the router where the pod is.
         self.send(load, load.requests / 10)?;
         let before = self.cpu_microseconds()?;
         self.send(load, load.requests)?;
@@ -104,7 +113,7 @@ impl Platform {
     fn send(&self, load: Load, requests: u32) -> Result<()> {
         load.send(&self.hosts, requests).with_context(|| {
             let proxy = self.proxy.process.log();
-            let ingress = self.ingress.nginx.log();
+            let ingress = String::from_iter(self.ingresses.iter().map(|it| it.nginx.log()));
             format!("the edge proxy logged:\n{proxy}\nthe ingress logged:\n{ingress}")
         })
     }
@@ -113,8 +122,10 @@ impl Platform {
     fn cpu_microseconds(&self) -> Result<[f64; 4]> {
         let times = [
             cpu(&[self.proxy.process.pid()])?,
-            cpu(&[self.ingress.nginx.pid()])?,
-            cpu(&self.applications.each_ref().map(Process::pid))?,
+            cpu(&Vec::from_iter(
+                self.ingresses.iter().map(|it| it.nginx.pid()),
+            ))?,
+            cpu(&[self.application.pid()])?,
             cpu(&self.other_pids)?,
         ];
         Ok(times.map(|it| it.as_secs_f64() * 1e6))
@@ -133,13 +144,8 @@ fn create_directory(parent: &Path, name: &str) -> Result<PathBuf> {
     Ok(directory)
 }
 
-fn start_application(
-    hosts: &Hosts,
-    placement: Placement,
-    peers: &Peers,
-    directory: &Path,
-) -> Result<Process> {
-    let home = create_directory(directory, placement.name())?;
+fn start_application(hosts: &Hosts, peers: &Peers, directory: &Path) -> Result<Process> {
+    let home = create_directory(directory, "application")?;
     for load in Load::ALL {
         let kib = usize::try_from(load.response_kib)?;
         fs::write(home.join(load.file_name()), vec![b'x'; kib << 10])?;
@@ -148,7 +154,7 @@ fn start_application(
         "access_log off; sendfile on; tcp_nopush on; open_file_cache max=16; keepalive_requests 1000000000;
          server {{ listen {APPLICATION_PORT}; root .; }}"
     );
-    peers.start_nginx(&hosts.application(placement).namespace, &home, &http)
+    peers.start_nginx(&hosts.application.namespace, &home, &http)
 }
 
 /// The kernel thread that takes over a core's packets under load. A PID namespace hides it.

@@ -4,6 +4,8 @@
 
 mod browser;
 mod case;
+mod chromium;
+mod curl;
 mod report;
 mod resource;
 mod share;
@@ -19,14 +21,15 @@ use harness::bench::{publication, results, rounds};
 use harness::edge::router;
 
 use crate::case::Case;
+use crate::chromium::Chromiums;
 use crate::report::{Record, Series, Table};
 use crate::site::Site;
 
-/// Measure what a visitor waits for on slow, distant and lossy lines, against NGINX and Caddy.
+/// Measure what a visitor waits for on slow, distant and lossy lines, against NGINX, HAProxy and Caddy.
 #[derive(Parser)]
 struct VisitorBench {
-    /// Number of rounds; each measures every contender.
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
+    /// Number of rounds; each measures every contender. The cases that take longest get at most five.
+    #[arg(long, default_value_t = 31, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measure only these cases.
     #[arg(long, value_delimiter = ',', requires = "out")]
@@ -53,6 +56,7 @@ fn main() -> Result<()> {
         rounds: bench.rounds,
         router: router::tool(&["--version"])?.succeed()?,
         nginx: peers.version("nginx", "-V")?,
+        haproxy: peers.version("haproxy", "-vv")?,
         caddy: peers.caddy_version()?,
         tables: tables.collect::<Result<_>>()?,
     };
@@ -63,10 +67,11 @@ fn main() -> Result<()> {
 }
 
 fn measure(site: &Site, case: Case, rounds: u32) -> Result<Table> {
-    let contenders = case.contenders();
+    let (contenders, rounds) = (case.contenders(), rounds.min(case.max_rounds()));
+    let mut chromiums = Chromiums::default();
     let results = rounds::interleave(rounds, contenders, |contender, round| {
         let label = format!("{}, round {}, {contender}", case.title(), round + 1);
-        let value = case.measure(site, *contender, round);
+        let value = case.measure(site, &mut chromiums, *contender, round);
         let value = value.with_context(|| label.clone())?;
         eprintln!("{label}: {value:.0}");
         Ok(value)

@@ -7,6 +7,7 @@ use harness::bench::results;
 use harness::bench::statistics::{cell, paired_ratios};
 use serde::Serialize;
 
+use crate::browser::Protocol;
 use crate::case::Case;
 use crate::site::{Contender, Server};
 
@@ -17,6 +18,7 @@ pub(crate) struct Record {
     pub(crate) rounds: u32,
     pub(crate) router: String,
     pub(crate) nginx: String,
+    pub(crate) haproxy: String,
     pub(crate) caddy: String,
     pub(crate) tables: Vec<Table>,
 }
@@ -44,7 +46,7 @@ pub(crate) fn page(record: &Record) -> String {
 fn introduction(page: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         page,
-        "Each figure is the median of {} rounds, with the range in parentheses. Every round measures all servers, in alternating order, and ratios are
+        "Each figure is the median of {} rounds unless its table says otherwise, with the range in parentheses. Every round measures all servers, in alternating order, and ratios are
 computed within a round. A ratio below 1 means that the visitor waits less with Gatehouse. [How the router handles each protocol](../design/protocols.md)
 describes what the router does.\n",
         record.rounds
@@ -70,6 +72,9 @@ fn tables(page: &mut String, record: &Record) -> fmt::Result {
                 " It loses {percent}% of the packets in each direction."
             )?;
         }
+        if table.case.max_rounds() < record.rounds {
+            write!(page, " There were {} rounds.", table.case.max_rounds())?;
+        }
         writeln!(page, "\n\n{table}")?;
     }
     Ok(())
@@ -79,6 +84,7 @@ fn method(page: &mut String, record: &Record) -> fmt::Result {
     let versions = [
         ("Router", record.router.trim()),
         ("NGINX", &record.nginx),
+        ("HAProxy", &record.haproxy),
         ("Caddy", &record.caddy),
     ];
     write!(
@@ -87,10 +93,10 @@ fn method(page: &mut String, record: &Record) -> fmt::Result {
 
 - The visitor, each server and the application are network namespaces. All servers proxy to the same NGINX, which serves files without delay.
 - Every figure comes from a new connection with a full handshake. Times start at the request, so they exclude the handshake.
-- NGINX and Caddy have their default buffers, TLS records and HTTP/2 settings, and send with CUBIC, which is Debian's default. The router selects BBR
+- NGINX, HAProxy and Caddy have their default buffers, TLS records and HTTP/2 settings, and send with CUBIC, which is Debian's default. The router selects BBR
   for TCP by itself. The run checks both on an open connection. For HTTP/3, the router has its own congestion control.
 - Over HTTP/2, each request has a `Priority` header (RFC 9218) and a stream weight (RFC 7540), because NGINX reads only the weight. Flow control
-  limits no response. The HTTP/3 client is quinn with h3.
+  limits no response. The HTTP/3 client is quinn with h3, unless a table names Chromium or curl. The latter is Debian testing's, with ngtcp2.
 - Threads of the benchmark carry the line's frames, and their timers add up to 2 ms to a round trip. On a busy machine they add more, for all servers.
 - The line's queue drops what does not fit, and has no fair queueing. Its losses are independent of each other, which favours BBR more than
   the bursts of a real line do.
@@ -117,7 +123,10 @@ impl fmt::Display for Table {
         let quantity = if is_share { "Share, %" } else { "Time, ms" };
         write!(page, "| Server | {quantity} |")?;
         for peer in &peers {
-            write!(page, " Ratio to {} |", peer.contender.server)?;
+            match peer.contender.protocol {
+                Protocol::Http2 => write!(page, " Ratio to {} |", peer.contender.server)?,
+                Protocol::Http3 => write!(page, " Ratio to its HTTP/3 |")?,
+            }
         }
         writeln!(page, "\n|{}", "---|".repeat(2 + peers.len()))?;
         for series in &self.series {
@@ -139,7 +148,6 @@ impl fmt::Display for Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::browser::Protocol;
 
     fn table(case: Case) -> String {
         let series = |server: Server, values: [f64; 3]| Series {

@@ -6,6 +6,7 @@ pub(crate) enum Resource {
     Page,
     Script,
     Image,
+    Photo,
     Download,
     /// More than any line here delivers during a measurement.
     Bulk,
@@ -20,10 +21,11 @@ pub(crate) struct Priority {
 }
 
 impl Resource {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::Page,
         Self::Script,
         Self::Image,
+        Self::Photo,
         Self::Download,
         Self::Bulk,
     ];
@@ -33,6 +35,7 @@ impl Resource {
             Self::Page => "page",
             Self::Script => "script",
             Self::Image => "image",
+            Self::Photo => "photo",
             Self::Download => "download",
             Self::Bulk => "bulk",
         }
@@ -43,6 +46,7 @@ impl Resource {
             Self::Page => 60_000,
             Self::Script => 50_000,
             Self::Image => 100_000,
+            Self::Photo => 300_000,
             Self::Download => 3_000_000,
             Self::Bulk => 60_000_000,
         }
@@ -52,7 +56,7 @@ impl Resource {
         let (header, weight) = match self {
             Self::Page => ("u=0, i", 255),
             Self::Script => ("u=0", 255),
-            Self::Image | Self::Download | Self::Bulk => ("u=4, i", 20),
+            Self::Image | Self::Photo | Self::Download | Self::Bulk => ("u=4, i", 20),
         };
         Priority { header, weight }
     }

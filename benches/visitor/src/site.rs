@@ -26,26 +26,28 @@ use crate::resource::Resource;
 /// The hosts with their running servers.
 pub(crate) struct Site {
     router: Router,
-    processes: [Process; 3],
+    processes: [Process; 4],
+    peers: Peers,
     edge: Edge,
     visitor: Host,
     /// In the order of [`Server::ALL`].
-    edge_hosts: [Host; 3],
+    edge_hosts: [Host; 4],
     _application_host: Host,
     _network: Network,
 }
 
 /// A reverse proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Server {
     Router,
     Nginx,
     Caddy,
+    Haproxy,
 }
 
 /// A reverse proxy, and the protocol by which the visitor reaches it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 pub(crate) struct Contender {
     pub(crate) server: Server,
     pub(crate) protocol: Protocol,
@@ -60,13 +62,20 @@ impl Site {
         let router_host = network.host("router")?;
         let nginx_host = network.host("nginx")?;
         let caddy_host = network.host("caddy")?;
-        for host in [&router_host, &nginx_host, &caddy_host] {
+        let haproxy_host = network.host("haproxy")?;
+        for host in [&router_host, &nginx_host, &caddy_host, &haproxy_host] {
             // Every connection is that of a new visitor. With Reno as the default, only the router's own choice gives it BBR.
             let settings = ["tcp_no_metrics_save=1", "tcp_congestion_control=reno"];
             let sysctl = Tool::new("sysctl").args(settings.map(|it| format!("net.ipv4.{it}")));
             sysctl.namespace(Some(&host.namespace)).succeed()?;
         }
-        for host in [&visitor, &application_host, &nginx_host, &caddy_host] {
+        for host in [
+            &visitor,
+            &application_host,
+            &nginx_host,
+            &caddy_host,
+            &haproxy_host,
+        ] {
             force_cubic(&host.namespace)?;
         }
 
@@ -84,10 +93,12 @@ impl Site {
                 start_application(peers, &application_host, edge.folder(), application)?,
                 start_nginx(peers, &nginx_host, edge.folder(), application)?,
                 start_caddy(peers, &caddy_host, edge.folder(), application)?,
+                start_haproxy(peers, &haproxy_host, edge.folder(), application)?,
             ],
+            peers: peers.clone(),
             edge,
             visitor,
-            edge_hosts: [router_host, nginx_host, caddy_host],
+            edge_hosts: [router_host, nginx_host, caddy_host, haproxy_host],
             _application_host: application_host,
             _network: network,
         };
@@ -104,6 +115,18 @@ impl Site {
 
     pub(crate) fn visitor(&self) -> &Namespace {
         &self.visitor.namespace
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    /// The application's own copy.
+    pub(crate) fn file(&self, resource: Resource) -> PathBuf {
+        self.edge
+            .folder()
+            .join("application")
+            .join(resource.file_name())
     }
 
     pub(crate) fn ca(&self) -> &Ca {
@@ -124,7 +147,7 @@ impl Site {
         browser.fetch(Resource::Page)?;
         let expected = match server {
             Server::Router => "bbr",
-            Server::Nginx | Server::Caddy => "cubic",
+            Server::Nginx | Server::Caddy | Server::Haproxy => "cubic",
         };
         let ss = Tool::new("ss").args(["-Htni", "state", "established", "sport", "443"]);
         let sockets = ss.namespace(Some(&self.host(server).namespace)).succeed()?;
@@ -142,7 +165,7 @@ impl Site {
 }
 
 impl Server {
-    const ALL: [Self; 3] = [Self::Router, Self::Nginx, Self::Caddy];
+    const ALL: [Self; 4] = [Self::Router, Self::Nginx, Self::Caddy, Self::Haproxy];
 
     pub(crate) const fn over(self, protocol: Protocol) -> Contender {
         Contender {
@@ -158,6 +181,7 @@ impl fmt::Display for Server {
             Self::Router => "Gatehouse",
             Self::Nginx => "NGINX",
             Self::Caddy => "Caddy",
+            Self::Haproxy => "HAProxy",
         })
     }
 }
@@ -189,8 +213,14 @@ fn start_application(
         let file = File::create(home.join(resource.file_name()))?;
         file.set_len(resource.bytes().try_into()?)?;
     }
+    let link = format!(
+        "<link rel=icon href=data:,><a href='/{}'>Download</a>",
+        Resource::Bulk.file_name()
+    );
+    folder::write(&home.join("index.html"), link)?;
     let http = format!(
-        "access_log off; sendfile on; tcp_nopush on; server {{ listen {address}; root .; }}"
+        "access_log off; sendfile on; tcp_nopush on; default_type application/octet-stream; client_max_body_size 0;
+         server {{ listen {address}; root .; location = /upload {{ dav_methods PUT; }} }}"
     );
     peers.start_nginx(&host.namespace, &home, &http)
 }
@@ -245,4 +275,35 @@ https://:443 {{
     command.env_clear().env("HOME", &home);
     command.arg("run").current_dir(&home);
     Process::start("caddy", command, Some(&host.namespace), &home)
+}
+
+fn start_haproxy(
+    peers: &Peers,
+    host: &Host,
+    directory: &Path,
+    application: SocketAddr,
+) -> Result<Process> {
+    let home = home_of(host, directory)?;
+    let configuration = format!(
+        "global
+    nbthread 1
+    maxconn 100
+    ssl-load-extra-del-ext
+defaults
+    mode http
+    timeout connect 3s
+    timeout client 60s
+    timeout server 60s
+listen site
+    bind :443 ssl crt ../certs/site.crt
+    bind quic4@:443 ssl crt ../certs/site.crt alpn h3
+    server application {application}
+"
+    );
+    folder::write(&home.join("haproxy.cfg"), configuration)?;
+    let mut command = peers.command("haproxy");
+    command
+        .args(["-db", "-f", "haproxy.cfg"])
+        .current_dir(&home);
+    Process::start("haproxy", command, Some(&host.namespace), &home)
 }

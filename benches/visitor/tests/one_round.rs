@@ -12,5 +12,5 @@ fn one_round_writes_every_table_of_the_visitor_page() {
     bench.patience(18 * PATIENCE).succeed().unwrap();
     let page = std::fs::read_to_string(out.path().join("visitor.md")).unwrap();
     assert!(page.contains("**Not for comparison**"), "{page}");
-    assert_eq!(page.matches("| Gatehouse, HTTP/3 | ").count(), 6, "{page}");
+    assert_eq!(page.matches("| Gatehouse, HTTP/3 | ").count(), 11, "{page}");
 }

@@ -8,11 +8,12 @@ use anyhow::{Context, Result, bail};
 use crate::hosts::namespace::Namespace;
 use crate::process::Process;
 use crate::servers::nginx::temporary_files;
+use crate::tool::Tool;
 use crate::{folder, wait};
 
 const CADDY: &str = "caddy/caddy";
 
-/// Debian testing's NGINX and HAProxy with their libraries, and Caddy.
+/// Debian testing's NGINX, HAProxy, Knot, curl and dnsperf with their libraries, and Caddy.
 #[derive(Clone, Debug)]
 pub struct Peers {
     root: PathBuf,
@@ -45,12 +46,27 @@ impl Peers {
     /// Runs one of Debian's peers with its own dynamic loader and libraries instead of this machine's.
     #[must_use]
     pub fn command(&self, name: &str) -> Command {
+        self.command_of(&format!("usr/sbin/{name}"))
+    }
+
+    /// The same for a program at this path in the root directory.
+    #[must_use]
+    pub fn command_of(&self, path: &str) -> Command {
         let mut command = Command::new(self.file("loader"));
         // The machine's configuration may choose other key exchange groups.
         command.env("OPENSSL_CONF", "/dev/null");
         command.arg("--library-path").arg(self.file("libraries"));
-        command.arg(self.file("usr/sbin").join(name));
+        command.arg(self.file(path));
         command
+    }
+
+    /// The same for a program that runs to its end.
+    #[must_use]
+    pub fn tool(&self, path: &str) -> Tool {
+        let command = self.command_of(path);
+        let tool = Tool::new(&command.get_program().to_string_lossy());
+        tool.args(command.get_args())
+            .environment("OPENSSL_CONF", "/dev/null")
     }
 
     /// The version of one of Debian's peers and of its OpenSSL, which it prints when given `flag`.

@@ -23,7 +23,7 @@ pub struct Browser {
     last_id: u64,
     events: Vec<Value>,
     process: Process,
-    _profile: Folder,
+    profile: Folder,
 }
 
 impl Browser {
@@ -138,16 +138,43 @@ impl Browser {
             last_id: 0,
             events: Vec::new(),
             process,
-            _profile: profile,
+            profile,
         };
-        let tab = browser.call("Target.createTarget", json!({"url": "about:blank"}))?;
-        let attach = json!({"targetId": tab["targetId"], "flatten": true});
-        browser.session = Some(browser.call("Target.attachToTarget", attach)?["sessionId"].take());
-        for domain in ["Runtime", "Log", "Network"] {
-            browser.call(&format!("{domain}.enable"), json!({}))?;
-        }
+        browser.open_tab(json!({"url": "about:blank"}))?;
         browser.resize(width, height)?;
         Ok(browser)
+    }
+
+    fn open_tab(&mut self, target: Value) -> Result<()> {
+        let tab = self.call("Target.createTarget", target)?;
+        let attach = json!({"targetId": tab["targetId"], "flatten": true});
+        self.session = Some(self.call("Target.attachToTarget", attach)?["sessionId"].take());
+        for domain in ["Runtime", "Log", "Network"] {
+            self.call(&format!("{domain}.enable"), json!({}))?;
+        }
+        Ok(())
+    }
+
+    /// Runs `visit` in a private window, which has connections and a cache of its own. Closing it ends its downloads.
+    ///
+    /// # Errors
+    /// If the browser reports an error, or `visit` fails.
+    pub fn in_private_window<T>(
+        &mut self,
+        visit: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let own = self.session.take();
+        let context = self.call("Target.createBrowserContext", json!({}))?;
+        let id = &context["browserContextId"];
+        let downloads = json!({"behavior": "allow", "browserContextId": id, "downloadPath": self.profile.path()});
+        self.call("Browser.setDownloadBehavior", downloads)?;
+        self.open_tab(json!({"url": "about:blank", "browserContextId": id}))?;
+        self.events.clear();
+        let result = visit(self);
+        self.session = None;
+        self.call("Target.disposeBrowserContext", context)?;
+        self.session = own;
+        result
     }
 
     /// Calls a method of the protocol.
@@ -169,6 +196,12 @@ impl Browser {
             }
             self.events.push(message);
         }
+    }
+
+    /// Whether the browser has sent an event of this name.
+    #[must_use]
+    pub fn has_event(&self, method: &str) -> bool {
+        self.events.iter().any(|it| it["method"] == method)
     }
 
     /// Sets the size of the viewport.
