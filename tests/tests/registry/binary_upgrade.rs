@@ -13,9 +13,9 @@ use harness::servers::backend::{Backend, OK};
 use harness::servers::etcd::{Cluster, Place};
 use harness::tool::Tool;
 use harness::{folder, program, wait};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::single_router::{edge, put};
+use crate::single_router::{call, edge, put};
 
 const UNIT: &str = "gatehouse-router.service";
 
@@ -65,6 +65,40 @@ fn no_write_to_the_embedded_store_is_lost_or_rejected() {
         "{page}"
     );
     assert_eq!(load.finish().failures, [""; 0]);
+}
+
+#[test]
+fn a_tenant_that_follows_its_log_misses_no_request() {
+    let edge = edge("upgrade-log");
+    let (mut router, _backend, load) = serving(&edge);
+    assert_eq!(load.finish().failures, [""; 0]);
+    let visit = |path: &str| {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+        edge.connect(HOST).unwrap().exchange(request).unwrap();
+    };
+    let read_until = |path: &str, query: &str| {
+        let mut log = Value::Null;
+        wait::until_true("the request to be logged", || {
+            let page = format!("/v1/access-log/acme{query}");
+            log = serde_json::from_str(&call(&edge, "GET", &page, "", 200)).unwrap();
+            log.to_string().contains(path)
+        })
+        .unwrap();
+        log
+    };
+    visit("/seen");
+    let position = read_until("/seen", "")["position"].clone();
+    for path in ["/first", "/second"] {
+        visit(path);
+        read_until(path, "");
+        router.upgrade().unwrap();
+    }
+    visit("/third");
+    let log = read_until("/third", &format!("?after={position}"));
+    let requests = log["requests"].as_array().unwrap();
+    let paths = Vec::from_iter(requests.iter().map(|it| &it["path"]));
+    assert_eq!(paths, ["/first", "/second", "/third"]);
+    assert_eq!(log["skipped"], false);
 }
 
 #[test]

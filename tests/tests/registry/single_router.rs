@@ -37,19 +37,24 @@ pub(crate) fn edge(label: &str) -> Edge {
 
 /// Puts something into the registry, as an operator.
 pub(crate) fn put(edge: &Edge, path: &str, body: &serde_json::Value) {
+    call(edge, "PUT", path, &body.to_string(), 201);
+}
+
+/// Calls the registry as an operator, and returns the response's body.
+pub(crate) fn call(edge: &Edge, method: &str, path: &str, body: &str, status: u16) -> String {
     let uri = "spiffe://gatehouse/operator/ops";
     let operator = edge.ca.issue_client(uri).unwrap();
     let client = TlsClient::with_identity(&edge.ca, &operator, &["http/1.1"]).unwrap();
     let api = edge.port(8444);
     let mut connection = client.connect(api, &api.ip().to_string()).unwrap();
-    let body = body.to_string();
     let request = format!(
-        "PUT {path} HTTP/1.1\r\nHost: {api}\r\nContent-Type: application/json\r\nContent-Length: \
+        "{method} {path} HTTP/1.1\r\nHost: {api}\r\nContent-Type: application/json\r\nContent-Length: \
          {}\r\n\r\n{body}",
         body.len()
     );
     let answer = connection.exchange(request).unwrap();
-    assert_eq!(answer.status, 201, "{path}: {}", answer.text());
+    assert_eq!(answer.status, status, "{path}: {}", answer.text());
+    answer.text()
 }
 
 /// Runs `router registry` with a client certificate for `who`, such as `operator/ops`.

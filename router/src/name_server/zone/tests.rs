@@ -244,7 +244,11 @@ proptest! {
             is_stale: false,
         };
         let zone = Zone::new(&config()).unwrap();
-        let decode = |it: Response| (Message::from_vec(&it.bytes).unwrap().to_vec().unwrap(), it.outcome);
+        // Only the question must keep its case. A record's name may follow it.
+        let decode = |it: Response| {
+            let message = Message::from_vec(&it.bytes).unwrap();
+            (message.queries[0].name().to_ascii(), format!("{message:?}").to_lowercase(), it.outcome)
+        };
         match zone.wildcard.respond(&bytes, transport, &state).map(decode) {
             None => prop_assert!(!is_common),
             fast => prop_assert_eq!(fast, zone.respond_to_any(&bytes, transport, &state).map(decode)),
