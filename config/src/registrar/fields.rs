@@ -278,7 +278,7 @@ impl Mapping for Check {
         let timeout = f.defaulted("timeout", "Timeout for one check.", duration(), json!("2s"));
         let failures = f.defaulted(
             "failures",
-            "Consecutive failures before the route is withdrawn. With the defaults this takes 5 \
+            "Consecutive failures before the route is withdrawn. After timeouts, it stays as a last resort. With the defaults this takes 5 \
              to 10 s.",
             integer(1..=100),
             json!(2),
