@@ -144,6 +144,8 @@ struct Session<C: AsyncRead + AsyncWrite + Unpin> {
 #[derive(Default)]
 struct Streams {
     open: Cell<usize>,
+    /// Those that have announced a body which exceeds the usual window.
+    uploads: Cell<u32>,
     /// Bytes of their bodies that endpoints have taken.
     taken: Rc<Cell<u64>>,
     answered: Answered,
@@ -156,13 +158,29 @@ struct Streams {
 }
 
 /// Counts a stream as open until dropped.
-struct Open(Rc<Streams>);
+struct Open {
+    streams: Rc<Streams>,
+    is_upload: bool,
+}
+
+impl Open {
+    fn new(streams: &Rc<Streams>, is_upload: bool) -> Self {
+        streams.open.update(|it| it + 1);
+        streams.uploads.update(|it| it + u32::from(is_upload));
+        Self {
+            streams: Rc::clone(streams),
+            is_upload,
+        }
+    }
+}
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.0.open.set(self.0.open.get() - 1);
-        if self.0.open.get() == 0
-            && let Some(waker) = self.0.waker.borrow_mut().take()
+        let streams = &self.streams;
+        streams.open.update(|it| it - 1);
+        streams.uploads.update(|it| it - u32::from(self.is_upload));
+        if streams.open.get() == 0
+            && let Some(waker) = streams.waker.borrow_mut().take()
         {
             waker.wake();
         }
@@ -182,7 +200,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
             match self.accept(cx) {
                 ControlFlow::Continue(true) => continue,
                 // h2 sends new settings only when it is polled.
-                ControlFlow::Continue(false) if self.advance_window() => continue,
+                ControlFlow::Continue(false) if self.adjust_window() => continue,
                 ControlFlow::Continue(false) => break,
                 ControlFlow::Break(()) => {
                     // The last words (GOAWAY) have to leave as well.
@@ -291,17 +309,16 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 self.streams.paths.restore(&mut request);
                 let client = Rc::clone(&self.client);
                 let worker = Rc::clone(&self.worker);
-                self.streams.open.set(self.streams.open.get() + 1);
-                let open = Open(Rc::clone(&self.streams));
                 let buffer = Rc::clone(&self.buffer);
                 let (parts, body) = request.into_parts();
-                if !body.is_end_stream()
-                    && let Ok(Framing::Length(length)) = framing(&parts, false)
-                {
-                    self.window.expect(length);
-                }
+                let length = match (!body.is_end_stream()).then(|| framing(&parts, false)) {
+                    Some(Ok(Framing::Length(length))) => length,
+                    _ => 0,
+                };
+                self.window.expect(length);
+                let open = Open::new(&self.streams, length > window::USUAL.into());
                 tokio::task::spawn_local(async move {
-                    let streams = &open.0;
+                    let streams = &open.streams;
                     let body = Upload::new(body, &streams.taken);
                     let mut stream =
                         Http2Client::new(&parts, body, respond, &buffer, &streams.answered);
@@ -377,12 +394,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         true
     }
 
-    /// Widens the window for an announced upload. Returns whether it has.
-    fn advance_window(&mut self) -> bool {
+    /// Fits the window to the announced uploads. Returns whether it has changed.
+    fn adjust_window(&mut self) -> bool {
         let announce = |bytes| self.connection.set_initial_window_size(bytes).is_ok();
+        let uploads = self.streams.uploads.get();
         let granted = self
             .window
-            .advance(|| self.client.socket.account(), announce);
+            .adjust(uploads, || self.client.socket.account(), announce);
         granted.map(|it| self.fit_connection_window(it)).is_some()
     }
 

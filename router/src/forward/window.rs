@@ -14,6 +14,9 @@
 //!
 //! Measuring takes round trips, in which TCP's slow start outgrows the usual window. So an upload that announces its length gets up to
 //! [`ADVANCE`] at once. As with HTTP/3, such credit may take only half of what a worker lends.
+//!
+//! One setting applies to all streams of a connection. Announced uploads therefore divide [`MOST`] among them, or a few that stall would
+//! use up the connection's window.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -39,8 +42,12 @@ pub(super) struct Window {
     line: Line,
     /// What the largest announced upload needs, until that is granted or refused.
     expected_bytes: u32,
+    /// The most that each of the open uploads may have.
+    ceiling: u32,
     /// One for each time that it grew.
     claims: Vec<Claim>,
+    /// The size that the claims cover.
+    claimed_bytes: u32,
     /// The tenant's share had no room when it last tried to grow, and that was counted.
     is_refused: bool,
 }
@@ -74,13 +81,15 @@ impl Window {
             bytes: USUAL,
             line: Line::Unknown,
             expected_bytes: 0,
+            ceiling: MOST,
             claims: Vec::new(),
+            claimed_bytes: USUAL,
             is_refused: false,
         }
     }
 
     pub(super) fn is_wide(&self) -> bool {
-        self.bytes > USUAL
+        self.claimed_bytes > USUAL
     }
 
     pub(super) fn is_asked(&self) -> bool {
@@ -104,7 +113,7 @@ impl Window {
                 let in_time = now.duration_since(*since) <= *round_trip * 2;
                 (*since, *before) = (now, taken);
                 let wanted = self.bytes.saturating_mul(4).min(most(*round_trip));
-
+                let wanted = wanted.min(self.ceiling);
                 match in_time && wanted > self.bytes {
                     true => Next::Grow(wanted),
                     false => Next::Nothing,
@@ -123,23 +132,41 @@ impl Window {
         }
     }
 
-    /// Grants what [`Self::expect`] has noted, and returns the new size. `announce` fails while the client has not acknowledged
-    /// the last SETTINGS, so the next call tries again.
-    pub(super) fn advance(
+    /// Grants what [`Self::expect`] has noted, or narrows the window for this many announced `uploads`, and returns the new size.
+    /// `announce` fails while the client has not acknowledged the last SETTINGS, so the next call tries again.
+    pub(super) fn adjust(
         &mut self,
+        uploads: u32,
         account: impl FnOnce() -> Rc<Account>,
         announce: impl FnOnce(u32) -> bool,
     ) -> Option<u32> {
-        let bytes = std::mem::take(&mut self.expected_bytes);
-        let growth = bytes.checked_sub(self.bytes).filter(|it| *it > 0)?;
-        let claim = account().try_claim(Shared::UploadCredit, growth as usize, MOST_LENT / 2)?;
-        if !announce(bytes) {
-            self.expected_bytes = bytes;
+        self.ceiling = (MOST / uploads.max(1)).max(USUAL);
+        let expected_bytes = std::mem::take(&mut self.expected_bytes);
+        let bytes = expected_bytes.max(self.bytes).min(self.ceiling);
+        if bytes == self.bytes {
             return None;
         }
-        self.claims.push(claim);
-        self.bytes = bytes;
+        let claim = match self.unclaimed(bytes) {
+            Some(it) => Some(account().try_claim(Shared::UploadCredit, it, MOST_LENT / 2)?),
+            None => None,
+        };
+        if !announce(bytes) {
+            self.expected_bytes = expected_bytes;
+            return None;
+        }
+        self.resize(bytes, claim);
         Some(bytes)
+    }
+
+    /// What a window of this size needs beyond the claims.
+    fn unclaimed(&self, bytes: u32) -> Option<usize> {
+        (bytes > self.claimed_bytes).then(|| (bytes - self.claimed_bytes) as usize)
+    }
+
+    fn resize(&mut self, bytes: u32, claim: Option<Claim>) {
+        self.bytes = bytes;
+        self.claims.extend(claim);
+        self.claimed_bytes = self.claimed_bytes.max(bytes);
     }
 
     /// The PING has come back.
@@ -160,9 +187,9 @@ impl Window {
         account: &Rc<Account>,
         announce: impl FnOnce() -> bool,
     ) -> bool {
-        let growth = bytes
-            .checked_sub(self.bytes)
-            .map(|it| account.try_claim(Shared::UploadCredit, it as usize, MOST_LENT));
+        let growth = self
+            .unclaimed(bytes)
+            .map(|it| account.try_claim(Shared::UploadCredit, it, MOST_LENT));
         let is_refused = matches!(growth, Some(None));
         if !std::mem::replace(&mut self.is_refused, is_refused) && is_refused {
             account.count_slowed_upload();
@@ -170,11 +197,11 @@ impl Window {
         if is_refused || !announce() {
             return false;
         }
-        match growth.flatten() {
-            Some(claim) => self.claims.push(claim),
-            None => self.claims.clear(),
+        if bytes == USUAL {
+            self.claims.clear();
+            self.claimed_bytes = USUAL;
         }
-        self.bytes = bytes;
+        self.resize(bytes, growth.flatten());
         true
     }
 }
@@ -258,8 +285,8 @@ mod tests {
         let advanced = |length, is_acknowledged| {
             let mut window = Window::new();
             window.expect(length);
-            assert_eq!(window.advance(|| Rc::clone(&account), |_| false), None);
-            window.advance(|| Rc::clone(&account), |_| is_acknowledged);
+            assert_eq!(window.adjust(1, || Rc::clone(&account), |_| false), None);
+            window.adjust(1, || Rc::clone(&account), |_| is_acknowledged);
             window
         };
         assert_eq!(advanced(USUAL.into(), true).bytes, USUAL);
@@ -268,6 +295,24 @@ mod tests {
         let slow = Vec::from_iter((0..100).map(|_| advanced(u64::MAX, true)));
         assert_eq!((slow[0].bytes, slow[99].bytes), (ADVANCE, USUAL));
         assert_eq!(after(20, 100 * MS, u64::MAX, &account).bytes, MOST);
+    }
+
+    #[test]
+    fn the_uploads_of_a_connection_divide_its_window() {
+        let account = Rc::<Account>::default();
+        let mut window = after(20, 100 * MS, u64::MAX, &account);
+        let mut with = |uploads| {
+            window.expect(u64::MAX);
+            window.adjust(uploads, || Rc::clone(&account), |_| true);
+            window.bytes
+        };
+        assert_eq!(
+            [1, 2, 16, 100, 1].map(&mut with),
+            [MOST, MOST / 2, MOST / 16, USUAL, ADVANCE]
+        );
+        assert_eq!(account.holds(Shared::UploadCredit) as u32, MOST - USUAL);
+        assert!(window.set(USUAL, &account, || true));
+        assert_eq!(account.holds(Shared::UploadCredit), 0);
     }
 
     #[test]

@@ -19,6 +19,7 @@ for_multiplexed_protocols! {
     a_length_that_lies_is_refused,
     an_empty_post_gets_a_length,
     uploads_that_wait_for_their_endpoint_hold_up_no_other_request,
+    many_stalled_uploads_leave_room_for_another_body,
     the_last_free_stream_can_be_used_again_and_again,
 }
 
@@ -200,10 +201,14 @@ fn an_empty_post_gets_a_length(version: Version) {
     assert_eq!(framed, 3, "{}", backend.text());
 }
 
-/// Responds to `/fast`, and neither reads nor responds to anything else.
+const SMALL_BYTES: usize = 50_000;
+
+/// Responds to `/fast` and `/small`, and neither reads nor responds to anything else.
 fn only_fast(conversation: &mut Conversation) -> std::io::Result<()> {
     while let Some(head) = conversation.head()? {
-        if !head.starts_with(b"GET /fast") {
+        if head.starts_with(b"POST /small") {
+            conversation.exactly(SMALL_BYTES)?;
+        } else if !head.starts_with(b"GET /fast") {
             std::thread::sleep(2 * wait::PATIENCE);
         }
         conversation.send(OK)?;
@@ -230,6 +235,26 @@ fn uploads_that_wait_for_their_endpoint_hold_up_no_other_request(version: Versio
             .headers_mut()
             .insert("x-padding", padding.parse().unwrap());
         assert_eq!(client.exchange(request).unwrap().status(), 200);
+    }
+}
+
+fn many_stalled_uploads_leave_room_for_another_body(version: Version) {
+    let edge = edge_for_all("streams-stalled");
+    let backend = Backend::start(edge.port(9001), only_fast).unwrap();
+    let _router = edge.start().unwrap();
+    let mut client = edge.client(version, HOST).unwrap();
+    let content = bytes::Bytes::from(vec![0; 12 << 20]);
+    let with_body = |request: http::request::Builder, length: usize| {
+        let request = request.header("content-length", length);
+        request.body(body(content.slice(..length))).unwrap()
+    };
+    let upload = || with_body(Request::put(url("/upload")), content.len());
+    let _uploads = [(); 24].map(|()| client.start(upload()).unwrap());
+    wait::until_true("the uploads", || backend.count("PUT /upload") == 24).unwrap();
+    for _ in 0..20 {
+        let request = with_body(Request::post(url("/small")), SMALL_BYTES);
+        assert_eq!(client.exchange(request).unwrap().status(), 200);
+        std::thread::sleep(std::time::Duration::from_millis(100));
     }
 }
 
