@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use config::registrar::Check;
+use config::registrar::{Check, Probe};
 use registry_client::types::{AnnouncedRoute, Announcement};
 
 use super::Note;
@@ -215,11 +215,13 @@ impl Routes {
 }
 
 impl RouteState {
-    /// Whether it has served before and now only times out. A slow endpoint is better than none, so it stays announced, and routers
+    /// Whether it is known to run, and only times out. A slow endpoint is better than none, so it stays announced, and routers
     /// use it while the route has no other.
     #[must_use]
     pub fn is_last_resort(&self) -> bool {
-        !self.health.is_healthy() && self.has_served && self.has_timed_out
+        // An HTTP check times out after it has connected, which also a restarted registrar can see.
+        let runs = self.has_served || matches!(self.wanted.check.probe, Probe::Http { .. });
+        !self.health.is_healthy() && runs && self.has_timed_out
     }
 
     fn is_usable(&self) -> bool {

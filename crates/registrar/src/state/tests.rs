@@ -655,3 +655,15 @@ fn an_endpoint_that_has_never_served_is_no_last_resort() {
     bench.state.checked(0, CheckResult::TimedOut);
     assert_eq!(bench.call().announcement, None);
 }
+
+#[test]
+fn a_slow_http_endpoint_is_a_last_resort_from_the_start() {
+    let mut bench = Bench::new(1, 1);
+    let mut route = wanted(0);
+    route.check.probe = Probe::Http {
+        url: "https://127.0.0.1:6443/readyz".into(),
+    };
+    bench.state = State::new(settings(1), vec![route], bench.now);
+    bench.state.checked(0, CheckResult::TimedOut);
+    assert_eq!(bench.call().announcement.unwrap().routes[0].weight, Some(0));
+}
