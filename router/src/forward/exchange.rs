@@ -417,6 +417,7 @@ impl<'a, C: Downstream> Exchange<'a, C> {
                 self.status = Some(status);
                 self.log.responded(status);
                 let pools = &self.request.worker.pools;
+                let report = report.map(|it| (it, self.log.age()));
                 pools.responded(upstream, endpoint.active(), self.log.host, report);
                 self.body.forget();
                 break;

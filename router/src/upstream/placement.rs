@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use hashbrown::HashMap;
 
@@ -18,7 +19,7 @@ pub(crate) const POD_HEADER: &str = "x-forwarded_pod";
 
 /// The responses that are remembered of a host name. One of three equal pods is missing from them in 0.5 % of the choices.
 const RECENT_RESPONSES: usize = 16;
-/// The host names that are remembered of one upstream, in about 50 kB.
+/// The host names that are remembered of one upstream, in about 70 kB.
 const MAX_HOSTS: usize = 256;
 /// Milliseconds after which a host name without responses is forgotten.
 const HOST_TIMEOUT: u64 = 60_000;
@@ -28,6 +29,8 @@ const MAX_WAITING: u32 = 32;
 const MAX_ACTIVE: usize = 256;
 /// Milliseconds without any response head after which an endpoint with waiting requests counts as stalled. Two ticks of the clock.
 const STALL_TIMEOUT: u64 = 200;
+/// The preferred endpoints are slow if a response takes twice as long as through the others, and this much more.
+const TOLERANCE: Duration = Duration::from_millis(40);
 
 /// The /24 of a node's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,16 @@ struct HostRecord {
     nodes: RecentNodes,
     responses: usize,
     updated_at: u64,
+    times: ResponseTimes,
+}
+
+/// Moving averages of the time until a response head.
+///
+/// While the preferred endpoints get all requests, `others` is the best that those have done. If they become slower, the other endpoints
+/// get requests too. That raises `others` if the application is the cause, and the preference returns.
+struct ResponseTimes {
+    preferred: Duration,
+    others: Duration,
 }
 
 /// The requests on one endpoint that have no response head yet.
@@ -87,6 +100,23 @@ impl RecentNodes {
     }
 }
 
+impl ResponseTimes {
+    fn add(&mut self, time: Duration, is_preferred: bool) {
+        // One long request, such as an upload or a long poll, says little about the endpoint.
+        let moved = |average: Duration| (3 * average + time.min(4 * average + TOLERANCE)) / 4;
+        if is_preferred {
+            self.preferred = moved(self.preferred);
+            self.others = self.others.min(self.preferred);
+        } else {
+            self.others = moved(self.others);
+        }
+    }
+
+    fn is_preferred_slow(&self) -> bool {
+        self.preferred > 2 * self.others + TOLERANCE
+    }
+}
+
 impl HostRecord {
     fn is_complete(&self) -> bool {
         self.responses >= RECENT_RESPONSES
@@ -94,13 +124,14 @@ impl HostRecord {
 }
 
 impl Placement {
-    /// `None` until enough responses have been seen.
+    /// `None` until enough responses have been seen, and while those nodes are slow.
     pub(super) fn nodes_of(&self, host: HostId) -> Option<RecentNodes> {
         let hosts = self.0.borrow();
-        Some(hosts.get(&host).filter(|it| it.is_complete())?.nodes)
+        let record = hosts.get(&host)?;
+        (record.is_complete() && !record.times.is_preferred_slow()).then_some(record.nodes)
     }
 
-    pub(super) fn learn(&self, host: HostId, report: PodReport, now: u64) {
+    pub(super) fn learn(&self, host: HostId, report: PodReport, time: Duration, now: u64) {
         let mut hosts = self.0.borrow_mut();
         if hosts.len() == MAX_HOSTS && !hosts.contains_key(&host) {
             return;
@@ -109,10 +140,16 @@ impl Placement {
             nodes: RecentNodes([report.pod; RECENT_RESPONSES]),
             responses: 0,
             updated_at: now,
+            times: ResponseTimes {
+                preferred: time,
+                others: time,
+            },
         });
         record.nodes.0[record.responses % RECENT_RESPONSES] = report.pod;
         record.responses += 1;
         record.updated_at = now;
+        let is_preferred = record.nodes.contains(report.ingress);
+        record.times.add(time, is_preferred);
     }
 
     /// After a failure, all endpoints get the host's requests again. That shows whether the endpoint or the application is at fault.
@@ -166,7 +203,7 @@ mod tests {
     }
 
     fn learn(placement: &Placement, name: &str, node: u8, responses: usize) {
-        (0..responses).for_each(|_| placement.learn(host(name), on_node(node), 0));
+        (0..responses).for_each(|_| placement.learn(host(name), on_node(node), Duration::ZERO, 0));
     }
 
     fn nodes(placement: &Placement, name: &str) -> Option<Vec<u8>> {
@@ -217,6 +254,27 @@ mod tests {
         learn(&placement, "blog", 3, RECENT_RESPONSES);
         assert_eq!(nodes(&placement, "shop"), Some(vec![1]));
         assert_eq!(nodes(&placement, "blog"), Some(vec![3]));
+    }
+
+    #[test]
+    fn a_slow_worker_loses_the_preference_and_a_slow_application_does_not() {
+        let placement = Placement::default();
+        let is_placed_after = |responses, node, milliseconds| {
+            let report = format!("10.244.{node}.3 10.244.1.7:80");
+            let report = PodReport::parse(report.as_bytes()).unwrap();
+            let time = Duration::from_millis(milliseconds);
+            (0..responses).for_each(|_| placement.learn(host("shop"), report, time, 0));
+            nodes(&placement, "shop").is_some()
+        };
+        assert!(is_placed_after(RECENT_RESPONSES, 1, 2));
+        assert!(is_placed_after(1, 1, 30_000), "one long poll");
+        assert!(is_placed_after(20, 1, 30));
+        assert!(!is_placed_after(10, 1, 500));
+        assert!(!is_placed_after(100, 2, 2), "the others are fast");
+        assert!(is_placed_after(10, 2, 500), "the others are slow too");
+        assert!(is_placed_after(30, 1, 2));
+        assert!(!is_placed_after(10, 1, 500), "the worker is slow again");
+        assert!(is_placed_after(10, 1, 2));
     }
 
     #[test]

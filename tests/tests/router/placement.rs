@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
 use harness::ca::KeyKind;
 use harness::clients::any::Version;
@@ -18,6 +19,7 @@ for_every_protocol! {
     a_pod_beside_no_endpoint_leaves_the_balance_as_it_is,
     a_failing_ingress_loses_the_requests_of_its_pod,
     a_stalled_ingress_spills_over,
+    a_slow_ingress_spills_over,
 }
 
 const HEADER: &str = "x-forwarded_pod";
@@ -32,6 +34,8 @@ struct Cluster {
     requests: [AtomicUsize; 3],
     /// The ingress beside the pod responds with 503.
     is_failing: AtomicBool,
+    /// The ingress beside the pod delays each response.
+    is_slow: AtomicBool,
 }
 
 impl Cluster {
@@ -51,6 +55,9 @@ impl Cluster {
                     let is_beside_pod = node == cluster.pod_node.load(SeqCst);
                     if is_beside_pod && request.starts_with(b"GET /hang ") {
                         continue;
+                    }
+                    if is_beside_pod && cluster.is_slow.load(SeqCst) {
+                        std::thread::sleep(Duration::from_millis(150));
                     }
                     let is_failing = is_beside_pod && cluster.is_failing.load(SeqCst);
                     let status = if is_failing { 503 } else { 200 };
@@ -78,6 +85,12 @@ impl Cluster {
         send(WARM_UP);
         send(60)
     }
+
+    /// It may take several tries, because a busy machine slows the ingress down.
+    fn expect_all_on(&self, node: usize, edge: &Edge, version: Version) {
+        let gets_all = || self.shares(edge, version)[node] == 60;
+        wait::until_true("one ingress to get all requests", gets_all).unwrap();
+    }
 }
 
 fn edge(protocol: &'static str) -> Edge {
@@ -99,9 +112,9 @@ fn requests_follow_the_pod_and_no_visitor_sees_its_address(version: Version) {
     let (edge, cluster) = (edge("http1"), Arc::<Cluster>::default());
     let _ingresses = cluster.start_http1(&edge);
     let _router = edge.start().unwrap();
-    assert_eq!(cluster.shares(&edge, version), [60, 0, 0]);
+    cluster.expect_all_on(0, &edge, version);
     cluster.pod_node.store(2, SeqCst);
-    assert_eq!(cluster.shares(&edge, version), [0, 0, 60]);
+    cluster.expect_all_on(2, &edge, version);
 }
 
 fn an_http2_ingress_reports_its_pod_too(version: Version) {
@@ -119,7 +132,7 @@ fn an_http2_ingress_reports_its_pod_too(version: Version) {
         .unwrap()
     });
     let _router = edge.start().unwrap();
-    assert_eq!(cluster.shares(&edge, version), [60, 0, 0]);
+    cluster.expect_all_on(0, &edge, version);
 }
 
 fn a_pod_beside_no_endpoint_leaves_the_balance_as_it_is(version: Version) {
@@ -135,7 +148,7 @@ fn a_failing_ingress_loses_the_requests_of_its_pod(version: Version) {
     let (edge, cluster) = (edge("http1"), Arc::<Cluster>::default());
     let _ingresses = cluster.start_http1(&edge);
     let _router = edge.start().unwrap();
-    assert_eq!(cluster.shares(&edge, version), [60, 0, 0]);
+    cluster.expect_all_on(0, &edge, version);
     cluster.is_failing.store(true, SeqCst);
     let mut client = edge.client(version, HOST).unwrap();
     let statuses = (0..200).map(|_| client.exchange(get("/")).unwrap().status());
@@ -147,7 +160,7 @@ fn a_stalled_ingress_spills_over(version: Version) {
     let (edge, cluster) = (edge("http1"), Arc::<Cluster>::default());
     let _ingresses = cluster.start_http1(&edge);
     let _router = edge.start().unwrap();
-    assert_eq!(cluster.shares(&edge, version), [60, 0, 0]);
+    cluster.expect_all_on(0, &edge, version);
     let mut hanging = Vec::new();
     wait::until_true("another ingress to get a request", || {
         let mut connection = edge.connect(HOST).unwrap();
@@ -158,4 +171,16 @@ fn a_stalled_ingress_spills_over(version: Version) {
     })
     .unwrap();
     assert!((1..=32).contains(&cluster.requests[0].load(SeqCst)));
+}
+
+fn a_slow_ingress_spills_over(version: Version) {
+    let (edge, cluster) = (edge("http1"), Arc::<Cluster>::default());
+    let _ingresses = cluster.start_http1(&edge);
+    let _router = edge.start().unwrap();
+    cluster.expect_all_on(0, &edge, version);
+    cluster.is_slow.store(true, SeqCst);
+    let shares = cluster.shares(&edge, version);
+    assert!(shares[0] < 45, "{shares:?}");
+    cluster.is_slow.store(false, SeqCst);
+    cluster.expect_all_on(0, &edge, version);
 }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Active, EndpointState, Pools, Tried, UpstreamState};
 use crate::settings::ReloadableSettings;
@@ -58,22 +59,22 @@ impl Pools {
             .map(|i| Rc::clone(&states[i]))
     }
 
-    /// Notes the final response head of an attempt, and the report in it.
+    /// Notes the final response head of an attempt, and the report in it with the time that the request has waited.
     #[inline]
     pub(crate) fn responded(
         &self,
         upstream: &Arc<Upstream>,
         attempt: &Active,
         host: HostId,
-        report: Option<PodReport>,
+        report: Option<(PodReport, Duration)>,
     ) {
         let now = self.timers.now();
         attempt.stop_waiting();
         attempt.state.backlog.responded(now);
-        if let Some(report) = report {
+        if let Some((report, time)) = report {
             attempt.state.node.set(Some(report.ingress));
             let placement = &self.upstream_state(upstream).placement;
-            placement.learn(host, report, now);
+            placement.learn(host, report, time, now);
         }
     }
 
