@@ -34,6 +34,7 @@ pub(crate) struct NameServer {
 /// An address cannot be bound.
 pub(crate) fn start(
     config: &ServedZone,
+    has_shared_store: bool,
     control: &Arc<Control>,
     metrics: &Arc<Metrics>,
     is_ready: impl Fn() -> bool + Send + 'static,
@@ -48,7 +49,12 @@ pub(crate) fn start(
         let sockets = sockets::bind(address);
         bound.push(sockets.with_context(|| format!("dns.addresses: cannot listen on {address}"))?);
     }
-    let responder = Responder::new(config, Arc::clone(control), Arc::clone(metrics))?;
+    let responder = Responder::new(
+        config,
+        has_shared_store,
+        Arc::clone(control),
+        Arc::clone(metrics),
+    )?;
     let (stop, stop_requested) = oneshot::channel();
     let serve = move || {
         let responder = Rc::new(responder);

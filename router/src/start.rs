@@ -165,8 +165,10 @@ fn serve(
     let name_server = config.dns.as_ref().map(|zone| {
         let admin = admin.clone();
         let part = vital.part("the name server");
+        let store = config.registry.as_ref().map(|it| &it.store);
         name_server::start(
             zone,
+            matches!(store, Some(config::router::RegistryStore::Etcd(_))),
             &control,
             &metrics,
             move || admin.should_get_clients(),

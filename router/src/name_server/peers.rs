@@ -5,7 +5,7 @@
 //! returns with its next successful check. A router that has never responded is not listed.
 //!
 //! A router that hears neither the store nor any other router is either the last one or cut off from the clusters. Only its own
-//! requests tell which, so it lists all routers unless those succeed.
+//! requests tell which, so it lists all routers unless those succeed. Without a shared store, it lists all once they fail.
 //!
 //! A router whose file is outdated may not know that it is disabled. It leaves its own records while an enabled router tells it so.
 
@@ -42,6 +42,14 @@ impl CheckResult {
             Self::NotReady
         }
     }
+}
+
+/// The store that the routers share, as a witness of the private network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SharedStore {
+    Absent,
+    Reachable,
+    Unreachable,
 }
 
 /// What this router knows of one router.
@@ -85,8 +93,17 @@ impl RecentForwarding {
     }
 
     /// A request on a dead connection counts as both.
-    pub(super) fn succeeds(self) -> bool {
+    fn succeeds(self) -> bool {
         self.forwarded > 2.0 * self.failed
+    }
+
+    /// Whether a router that hears no other must assume that it is the one that is cut off.
+    pub(super) fn suggests_isolation(self, store: SharedStore) -> bool {
+        match store {
+            SharedStore::Reachable => false,
+            SharedStore::Unreachable => !self.succeeds(),
+            SharedStore::Absent => !self.succeeds() && self.failed > 0.0,
+        }
     }
 }
 
@@ -195,6 +212,18 @@ mod tests {
         assert!(!succeeds(&[(5, 0), (0, 5)]));
         assert!(succeeds(&[(9, 1), (0, 0), (0, 0)]));
         assert!(!succeeds(&[&[(100, 0); 99][..], &[(0, 100); 2]].concat()));
+    }
+
+    #[test]
+    fn without_a_store_only_failed_requests_suggest_isolation() {
+        use SharedStore::{Absent, Reachable, Unreachable};
+        let verdicts = |forwarded, failed| {
+            let forwarding = RecentForwarding::default().after(forwarded, failed);
+            [Absent, Reachable, Unreachable].map(|it| forwarding.suggests_isolation(it))
+        };
+        assert_eq!(verdicts(0, 0), [false, false, true]);
+        assert_eq!(verdicts(1, 1), [true, false, true]);
+        assert_eq!(verdicts(9, 1), [false; 3]);
     }
 
     #[test]

@@ -2,18 +2,20 @@
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
+use std::hash::BuildHasher as _;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use anyhow::Context as _;
 use config::router::{ServedZone, ZoneRouter};
+use foldhash::quality::FixedState;
 use hickory_resolver::proto::rr::Name;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::limit::ResponseLimit;
-use super::peers::{self, CheckResult, RecentForwarding, RouterHealth};
+use super::peers::{self, CheckResult, RecentForwarding, RouterHealth, SharedStore};
 use super::zone::{Transport, Zone, ZoneState, readiness_name};
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
@@ -27,10 +29,11 @@ pub(super) struct Responder {
     /// The addresses of the routers that serve.
     addresses: RefCell<Vec<IpAddr>>,
     is_ready: Cell<bool>,
+    has_shared_store: bool,
     is_stale: Cell<bool>,
     /// Whether it may have lost its private network, so that its checks say nothing about the other routers.
     is_isolated: Cell<bool>,
-    responses: Cell<usize>,
+    responses: Cell<u64>,
     limit: RefCell<ResponseLimit>,
     control: Arc<Control>,
     metrics: Arc<Metrics>,
@@ -39,6 +42,7 @@ pub(super) struct Responder {
 impl Responder {
     pub(super) fn new(
         config: &ServedZone,
+        has_shared_store: bool,
         control: Arc<Control>,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
@@ -55,6 +59,7 @@ impl Responder {
             config: config.clone(),
             addresses: RefCell::new(peers::serving_addresses(&config.routers, &[])),
             is_ready: Cell::new(false),
+            has_shared_store,
             is_stale: Cell::new(false),
             is_isolated: Cell::new(false),
             responses: Cell::new(0),
@@ -77,7 +82,7 @@ impl Responder {
         let snapshot = self.control.published().load();
         let state = ZoneState {
             addresses: &self.addresses.borrow(),
-            rotation: self.responses.replace(self.responses.get().wrapping_add(1)),
+            rotation: rotation(self.responses.replace(self.responses.get().wrapping_add(1))),
             is_ready: self.is_ready.get(),
             challenges: &snapshot.challenges,
             is_stale: self.is_stale.get(),
@@ -114,7 +119,12 @@ impl Responder {
                     checks.spawn_local(async move { (index, check.await) });
                 }
             }
-            let mut is_alone = self.is_stale.get() && !checks.is_empty();
+            let store = match (self.has_shared_store, self.is_stale.get()) {
+                (false, _) => SharedStore::Absent,
+                (true, false) => SharedStore::Reachable,
+                (true, true) => SharedStore::Unreachable,
+            };
+            let mut is_alone = !checks.is_empty();
             while let Some(Ok((index, report))) = checks.join_next().await {
                 is_disabled |= report.disables_asker && routers[index].enabled;
                 is_alone &= report.result == CheckResult::NoResponse;
@@ -129,10 +139,10 @@ impl Responder {
                 ),
                 false => RecentForwarding::default(),
             };
-            let is_isolated = is_alone && !forwarding.succeeds();
+            let is_isolated = is_alone && forwarding.suggests_isolation(store);
             if !self.is_isolated.replace(is_isolated) && is_isolated {
                 tracing::warn!(
-                    "neither the store nor another router responds, so the DNS records list all routers"
+                    "no other router responds and this one may be isolated, so the DNS records list all routers"
                 );
             }
         }
@@ -169,5 +179,24 @@ impl Responder {
         self.metrics
             .name_server
             .set_routers(serving, routers.len() - serving);
+    }
+}
+
+/// A plain count would give the same order to every client that asks for as many types as there are addresses.
+fn rotation(response: u64) -> usize {
+    FixedState::default().hash_one(response) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_address_comes_first_however_many_types_a_lookup_asks_for() {
+        for (addresses, types) in [(2, 1), (2, 2), (3, 3), (4, 2)] {
+            let firsts = (0..600).map(|lookup| rotation(lookup * types) % addresses);
+            let share = firsts.filter(|it| *it == 0).count() * addresses;
+            assert!((450..750).contains(&share), "{addresses}, {types}: {share}");
+        }
     }
 }
