@@ -76,7 +76,7 @@ Each server has one thread for UDP, on another core than the client's. Neither l
 ## A new route file
 
 Each file has one tenant with one route, and a wildcard certificate covers all. The figure is the router's CPU time in the {WINDOW:?} after the file is written, which includes
-its idle cost. A change of `router.yaml`, of a certificate or of a CA file reloads everything, and so does a route that conflicts with another file's.
+its idle cost. A change of `router.yaml`, of a certificate, of a CA file or of a symbolic link reloads everything.
 
 | Change | Among {many} files, ms | Among {few} files, ms | Ratio |
 |---|---|---|---|

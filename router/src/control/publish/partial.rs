@@ -1,8 +1,9 @@
 //! Reloads only the route files that have changed.
 //!
 //! Invariant: the result is that of a whole reload. Files affect each other only through conflicting rules, so the refused files are
-//! read again with the changed ones, and everything is read as soon as one of their rules conflicts with a file outside that scope.
+//! read again with the changed ones, and so is every file that a rule in that scope conflicts with.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,12 +14,14 @@ use daemon::files::is_nobodys;
 
 use super::{Control, Loads, Outcome, ReloadReport, lock};
 use crate::control::build::{self, Previous};
-use crate::control::files::FileRules;
+use crate::control::files::{FileConflict, FileRules};
 use crate::control::load::{self, LoadedRoutes};
 use crate::route::RouteTable;
 
 /// With more files, the searches in the scope would cost more than a whole reload.
 const MAX_FILES: usize = 256;
+/// Each pass finds one more conflict of each rule, and reads the whole scope again.
+const MAX_PASSES: usize = 4;
 
 impl Control {
     /// As [`Control::reload`], if only these paths have changed since the last load.
@@ -37,20 +40,18 @@ impl Control {
         if matches!(self.last_load.load().outcome, Outcome::Refused(_)) {
             return None;
         }
-        let scope = loads.scope(paths)?;
-        let mut routes = Vec::new();
-        for file in &scope {
-            let is_known =
-                || files.by_file(file).is_some() || loads.refused().any(|it| it == &**file);
-            match file.symlink_metadata() {
-                Ok(it) if it.is_file() => routes.push(LoadedRoutes::read(Arc::clone(file))),
-                Err(error) if error.kind() == ErrorKind::NotFound && is_known() => {}
-                _ => return None,
+        let mut paths = paths.to_vec();
+        let mut passes = 0..MAX_PASSES;
+        let (scope, routes) = loop {
+            passes.next()?;
+            let scope = loads.scope(&paths)?;
+            let routes = loads.read(&scope, &files)?;
+            let rivals = rivals(&scope, &routes, &files, snapshot.routes.clone())?;
+            if rivals.is_empty() {
+                break (scope, routes);
             }
-        }
-        if !is_independent(&scope, &routes, &files, snapshot.routes.clone()) {
-            return None;
-        }
+            paths.extend(rivals);
+        };
         for ca in routes
             .iter()
             .flat_map(|it| &it.content)
@@ -99,32 +100,49 @@ impl Loads {
         Some(scope.into_iter().map(|(_, file)| file.into()).collect())
     }
 
+    /// `None` unless each is a regular file, or a known one that is gone.
+    fn read(&self, scope: &[Arc<Path>], files: &FileRules) -> Option<Vec<LoadedRoutes>> {
+        let mut routes = Vec::new();
+        for file in scope {
+            let is_known =
+                || files.by_file(file).is_some() || self.refused().any(|it| it == &**file);
+            match file.symlink_metadata() {
+                Ok(it) if it.is_file() => routes.push(LoadedRoutes::read(Arc::clone(file))),
+                Err(error) if error.kind() == ErrorKind::NotFound && is_known() => {}
+                _ => return None,
+            }
+        }
+        Some(routes)
+    }
+
     fn refused(&self) -> impl Iterator<Item = &Path> {
         self.findings.refused_routes.iter().map(|it| &*it.file)
     }
 }
 
-/// Whether no rule of `routes` conflicts with a file outside `scope`. Those must have a rule too, or the warning that there is none may
-/// come or go.
-fn is_independent(
+/// Files outside `scope` that a rule of `routes` conflicts with. `None` if no file outside has a rule, since the warning that there is
+/// none may then come or go.
+fn rivals(
     scope: &[Arc<Path>],
     routes: &[LoadedRoutes],
     files: &FileRules,
     mut table: RouteTable,
-) -> bool {
+) -> Option<BTreeSet<PathBuf>> {
     let old = Vec::from_iter(scope.iter().filter_map(|it| files.by_file(it).cloned()));
     for target in old.iter().flat_map(|it| &it.targets) {
         table.remove(&target.host);
     }
     let others = files.replaced(&old, &[]);
-    let mut contents = routes.iter().flat_map(|it| &it.content);
-    others.rules > 0
-        && contents.all(|file| {
-            let mut rules = file.routes.iter();
-            rules.all(|it| {
-                others
-                    .conflict(&table, &it.host, &file.tenant, it.shared)
-                    .is_none()
-            })
-        })
+    let mut rivals = BTreeSet::new();
+    for file in routes.iter().flat_map(|it| &it.content) {
+        for rule in &file.routes {
+            if let Some(
+                FileConflict::Same(it) | FileConflict::Within(it) | FileConflict::Above(it),
+            ) = others.conflict(&table, &rule.host, &file.tenant, rule.shared)
+            {
+                rivals.insert(it.file);
+            }
+        }
+    }
+    (others.rules > 0).then_some(rivals)
 }

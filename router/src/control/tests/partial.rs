@@ -78,6 +78,23 @@ fn a_changed_file_is_the_only_one_that_is_read() {
 }
 
 #[test]
+fn a_standing_conflict_causes_no_whole_reload() {
+    let files = Files::new();
+    for tenant in ["first", "second"] {
+        let content = routes(tenant, "same.test", "127.0.0.1:2");
+        files.write(&format!("routes.d/{tenant}.yaml"), &content);
+    }
+    let control = files.control();
+    files.write(
+        "routes.d/new.yaml",
+        &routes("new", "new.test", "127.0.0.1:2"),
+    );
+    let report = control.reload_only(&[files.path("routes.d/new.yaml")]);
+    assert_eq!(report.unwrap().refused.len(), 1);
+    assert!(upstream(&control, "new.test").is_some());
+}
+
+#[test]
 fn the_next_start_has_the_last_good_version_of_a_file_that_was_loaded_alone() {
     let files = Files::new();
     let control = files.control();
