@@ -17,6 +17,7 @@ mod attach;
 mod bpffs;
 mod btf;
 mod counters;
+mod difference;
 mod error;
 #[doc(hidden)]
 pub mod fuzz;

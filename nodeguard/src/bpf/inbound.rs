@@ -11,6 +11,7 @@ use ebpf_common::inbound::{
 };
 use ebpf_common::table::Family;
 
+use super::difference::difference;
 use super::tables::transport;
 use crate::devices::Devices;
 use crate::policy::Policy;
@@ -78,15 +79,22 @@ impl DefaultDeny {
 
     /// A state that drops nothing that `self` or `next` accepts.
     pub(super) fn loosened(&self, next: &Self) -> Self {
-        let mut between = self.clone();
+        let mut between = Self {
+            uplinks: self.staying_uplinks(next),
+            ..self.clone()
+        };
+        for key in difference(&self.denied, &next.denied).0 {
+            between.denied.remove(&key);
+        }
+        between
+    }
+
+    /// The uplinks that need not be removed on the way to `next`.
+    pub(super) fn staying_uplinks(&self, next: &Self) -> BTreeMap<u32, u16> {
         let has_same_rules = self.rules == next.rules && self.openings == next.openings;
-        between
-            .uplinks
-            .retain(|key, mode| has_same_rules && next.uplinks.get(key) == Some(mode));
-        between
-            .denied
-            .retain(|key, _| next.denied.contains_key(key));
-        between
+        let mut uplinks = self.uplinks.clone();
+        uplinks.retain(|key, mode| has_same_rules && next.uplinks.get(key) == Some(mode));
+        uplinks
     }
 
     /// What the kernel's longest-prefix map returns for a key.

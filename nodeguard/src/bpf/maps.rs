@@ -13,6 +13,7 @@ use ebpf_common::table::{
     INBOUND, KNOWS_SOURCES, OPENINGS, PORTS, RANGES4, RANGES6, UPLINKS,
 };
 
+use super::difference::difference;
 use super::error::BpfError;
 use super::image::{Changes, Image};
 use super::inbound::Entries;
@@ -66,7 +67,7 @@ impl Maps {
     /// whom it concerns, and last who may no longer.
     pub(super) fn write(&mut self, next: &Image) -> Result<Changes, BpfError> {
         let mut changes = Changes::default();
-        let staying = self.image.inbound.loosened(&next.inbound).uplinks;
+        let staying = self.image.inbound.staying_uplinks(&next.inbound);
         self.set_uplinks(&staying)?;
         self.set_openings(&next.inbound.openings)?;
         let current = &mut self.image.inbound;
@@ -288,21 +289,6 @@ fn union_of_flags<K: Ord + Copy>(old: &BTreeMap<K, u8>, new: &BTreeMap<K, u8>) -
     }
     union.retain(|_, flags| *flags != 0);
     union
-}
-
-/// Keys that go, and entries to be written.
-fn difference<K: Ord + Copy, V: Copy + PartialEq>(
-    old: &BTreeMap<K, V>,
-    new: &BTreeMap<K, V>,
-) -> (Vec<K>, Vec<(K, V)>) {
-    let gone = old.keys().filter(|key| !new.contains_key(key)).copied();
-    let written = new
-        .iter()
-        .filter(|(key, value)| old.get(key) != Some(value));
-    (
-        gone.collect(),
-        written.map(|(&key, &value)| (key, value)).collect(),
-    )
 }
 
 /// The map of that name, with the types that it is said to have.
