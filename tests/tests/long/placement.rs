@@ -105,15 +105,13 @@ impl Visitors {
     }
 
     /// The requests that each pod gets of 6,000, from six connections at once.
-    fn requests_by_pod(&self) -> BTreeMap<String, usize> {
+    fn requests_by_pod(&self, host: impl Fn() -> String + Sync) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
         thread::scope(|scope| {
             let clients = [(); 6].map(|()| {
                 scope.spawn(|| {
                     let mut connection = self.connect().unwrap();
-                    Vec::from_iter(
-                        (0..1000).map(|_| get(&mut connection, &host("shop"), "/").unwrap()),
-                    )
+                    Vec::from_iter((0..1000).map(|_| get(&mut connection, &host(), "/").unwrap()))
                 })
             });
             for pod in clients.into_iter().flat_map(|it| it.join().unwrap()) {
@@ -212,8 +210,11 @@ fn requests_follow_a_single_replica_and_three_replicas_keep_even_shares() {
             run_on(&person, workers);
             wait_for_pods(&person, 3);
             wait_for_service();
-            let counts = visitors.requests_by_pod();
-            eprintln!("three replicas on {workers:?}: {counts:?}");
+            let counts = visitors.requests_by_pod(|| host("shop"));
+            let balanced = visitors.requests_by_pod(|| visitors.new_host());
+            eprintln!(
+                "three replicas on {workers:?}: {counts:?} with placement, {balanced:?} without"
+            );
             assert_eq!(counts.len(), 3);
             assert!(counts.values().all(|it| (1800..=2220).contains(it)));
         }
