@@ -19,7 +19,7 @@ pub(crate) const POD_HEADER: &str = "x-forwarded_pod";
 
 /// The responses that are remembered of a host name. One of three equal pods is missing from them in 0.5 % of the choices.
 const RECENT_RESPONSES: usize = 16;
-/// The host names that are remembered of one upstream, in about 70 kB.
+/// The host names that are remembered of one upstream, in about 80 kB.
 const MAX_HOSTS: usize = 256;
 /// Milliseconds after which a host name without responses is forgotten.
 const HOST_TIMEOUT: u64 = 60_000;
@@ -40,19 +40,19 @@ pub(super) struct NodeSubnet([u8; 3]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PodReport {
     pub(super) ingress: NodeSubnet,
-    pod: NodeSubnet,
+    pod: Ipv4Addr,
 }
 
-/// The nodes of the pods that have recently answered for one host name.
+/// The pods that have recently answered for one host name.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RecentNodes([NodeSubnet; RECENT_RESPONSES]);
+pub(super) struct RecentPods([Ipv4Addr; RECENT_RESPONSES]);
 
 /// Where the pods of one upstream's host names are.
 #[derive(Default)]
 pub(super) struct Placement(RefCell<HashMap<HostId, HostRecord>>);
 
 struct HostRecord {
-    nodes: RecentNodes,
+    pods: RecentPods,
     responses: usize,
     updated_at: u64,
     times: ResponseTimes,
@@ -76,9 +76,9 @@ pub(super) struct Backlog {
 }
 
 impl NodeSubnet {
-    fn parse(address: &str) -> Option<Self> {
-        let [a, b, c, _] = address.parse::<Ipv4Addr>().ok()?.octets();
-        Some(Self([a, b, c]))
+    fn of(address: Ipv4Addr) -> Self {
+        let [a, b, c, _] = address.octets();
+        Self([a, b, c])
     }
 }
 
@@ -88,15 +88,27 @@ impl PodReport {
         let mut words = str::from_utf8(value).ok()?.split(' ');
         let (ingress, pod) = (words.next()?, words.next_back()?);
         Some(Self {
-            ingress: NodeSubnet::parse(ingress)?,
-            pod: NodeSubnet::parse(pod.split_once(':')?.0)?,
+            ingress: NodeSubnet::of(ingress.parse().ok()?),
+            pod: pod.split_once(':')?.0.parse().ok()?,
         })
     }
 }
 
-impl RecentNodes {
-    pub(super) fn contains(&self, node: NodeSubnet) -> bool {
-        self.0.contains(&node)
+impl RecentPods {
+    pub(super) fn has_one_on(&self, node: NodeSubnet) -> bool {
+        self.0.iter().any(|it| NodeSubnet::of(*it) == node)
+    }
+
+    /// Whether each of their nodes has as many. Otherwise the ingress's work would land on a node that already has more pods, and
+    /// NGINX, which favours the pods that respond sooner, would give those on the other nodes more than their share.
+    fn are_spread_evenly(mut self) -> bool {
+        self.0.sort_unstable();
+        let nodes = self
+            .0
+            .chunk_by(|a, b| NodeSubnet::of(*a) == NodeSubnet::of(*b));
+        let mut counts = nodes.map(|pods| pods.chunk_by(Ipv4Addr::eq).count());
+        let first = counts.next();
+        counts.all(|it| Some(it) == first)
     }
 }
 
@@ -124,11 +136,12 @@ impl HostRecord {
 }
 
 impl Placement {
-    /// `None` until enough responses have been seen, and while those nodes are slow.
-    pub(super) fn nodes_of(&self, host: HostId) -> Option<RecentNodes> {
+    /// `None` until enough responses have been seen, and while their nodes should get no preference.
+    pub(super) fn pods_of(&self, host: HostId) -> Option<RecentPods> {
         let hosts = self.0.borrow();
         let record = hosts.get(&host)?;
-        (record.is_complete() && !record.times.is_preferred_slow()).then_some(record.nodes)
+        let is_usable = record.is_complete() && !record.times.is_preferred_slow();
+        (is_usable && record.pods.are_spread_evenly()).then_some(record.pods)
     }
 
     pub(super) fn learn(&self, host: HostId, report: PodReport, time: Duration, now: u64) {
@@ -137,7 +150,7 @@ impl Placement {
             return;
         }
         let record = hosts.entry(host).or_insert(HostRecord {
-            nodes: RecentNodes([report.pod; RECENT_RESPONSES]),
+            pods: RecentPods([report.pod; RECENT_RESPONSES]),
             responses: 0,
             updated_at: now,
             times: ResponseTimes {
@@ -145,10 +158,10 @@ impl Placement {
                 others: time,
             },
         });
-        record.nodes.0[record.responses % RECENT_RESPONSES] = report.pod;
+        record.pods.0[record.responses % RECENT_RESPONSES] = report.pod;
         record.responses += 1;
         record.updated_at = now;
-        let is_preferred = record.nodes.contains(report.ingress);
+        let is_preferred = record.pods.has_one_on(report.ingress);
         record.times.add(time, is_preferred);
     }
 
@@ -207,15 +220,15 @@ mod tests {
     }
 
     fn nodes(placement: &Placement, name: &str) -> Option<Vec<u8>> {
-        let recent = placement.nodes_of(host(name))?;
+        let recent = placement.pods_of(host(name))?;
         Some(Vec::from_iter(
-            (0..9).filter(|it| recent.contains(on_node(*it).pod)),
+            (0..9).filter(|it| recent.has_one_on(NodeSubnet([10, 244, *it]))),
         ))
     }
 
     #[test]
     fn the_last_pod_that_nginx_names_has_answered() {
-        let retried = b"10.244.0.3 10.244.1.2:80, 10.244.5.2:80 : 10.244.2.9:80";
+        let retried = b"10.244.0.3 10.244.1.2:80, 10.244.5.2:80 : 10.244.2.7:80";
         assert_eq!(PodReport::parse(retried), Some(on_node(2)));
         for value in [
             "",
@@ -242,6 +255,21 @@ mod tests {
         assert_eq!(nodes(&placement, "shop"), Some(vec![2]));
         placement.sweep(HOST_TIMEOUT);
         assert_eq!(nodes(&placement, "shop"), None);
+    }
+
+    #[test]
+    fn only_pods_that_are_spread_evenly_are_followed() {
+        let nodes_with = |pods: &[&str]| {
+            let placement = Placement::default();
+            for pod in pods.iter().cycle().take(RECENT_RESPONSES) {
+                let report = PodReport::parse(format!("10.244.0.3 10.244.{pod}:80").as_bytes());
+                placement.learn(host("shop"), report.unwrap(), Duration::ZERO, 0);
+            }
+            nodes(&placement, "shop")
+        };
+        assert_eq!(nodes_with(&["1.7", "1.8", "1.9"]), Some(vec![1]));
+        assert_eq!(nodes_with(&["1.7", "2.7", "1.8", "2.8"]), Some(vec![1, 2]));
+        assert_eq!(nodes_with(&["1.7", "2.7", "1.8"]), None);
     }
 
     #[test]

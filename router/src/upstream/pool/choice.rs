@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Active, EndpointState, Pools, Tried, UpstreamState};
 use crate::settings::ReloadableSettings;
 use crate::upstream::balance::{Balance, LeastOfTwo, Load, Weighted};
-use crate::upstream::placement::RecentNodes;
+use crate::upstream::placement::RecentPods;
 use crate::upstream::{HostId, PodReport, Upstream};
 
 impl Pools {
@@ -43,12 +43,12 @@ impl Pools {
         let draw = self.next_random() % 100;
         let is_ready = |i: usize| is_available(i) && draw < states[i].rest.weight(now);
         known
-            .preferred_nodes(tried.host, is_ready, now)
+            .pods_to_follow(tried.host, is_ready, now)
             // An endpoint whose node is unknown needs a request to report it.
-            .and_then(|nodes| {
+            .and_then(|pods| {
                 choose(&|i| {
                     let state = &states[i];
-                    state.node.get().is_none_or(|it| nodes.contains(it))
+                    state.node.get().is_none_or(|it| pods.has_one_on(it))
                         && state.keeps_up(now)
                         && is_ready(i)
                 })
@@ -90,21 +90,21 @@ impl Pools {
 }
 
 impl UpstreamState {
-    /// The nodes of a host name's pods, if a ready endpoint on one of them keeps up.
-    fn preferred_nodes(
+    /// A host name's pods, if a ready endpoint beside one of them keeps up.
+    fn pods_to_follow(
         &self,
         host: Option<HostId>,
         is_ready: impl Fn(usize) -> bool,
         now: u64,
-    ) -> Option<RecentNodes> {
-        let nodes = self.placement.nodes_of(host?)?;
+    ) -> Option<RecentPods> {
+        let pods = self.placement.pods_of(host?)?;
         let is_preferred = |(i, state): (usize, &Rc<EndpointState>)| {
-            state.node.get().is_some_and(|it| nodes.contains(it))
+            state.node.get().is_some_and(|it| pods.has_one_on(it))
                 && state.keeps_up(now)
                 && is_ready(i)
         };
         let mut endpoints = self.endpoints.iter().enumerate();
-        endpoints.any(is_preferred).then_some(nodes)
+        endpoints.any(is_preferred).then_some(pods)
     }
 }
 
