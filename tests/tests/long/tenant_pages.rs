@@ -47,6 +47,8 @@ fn every_command_works_as_written() {
     checks.run(|| session.read_logs());
     checks.run(|| session.protect());
     checks.run(|| session.hear_of_a_rejected_ingress());
+    checks.run(|| session.allow_host_access());
+    checks.run(|| session.keep_a_volume());
     checks.run(|| session.restore_and_delete());
 
     let is_command = |it: &str| {
@@ -245,6 +247,43 @@ impl Session {
         );
     }
 
+    fn allow_host_access(&mut self) {
+        let pod = format!(
+            "kubectl run exporter -n monitoring --image={IMAGE} --privileged --dry-run=server"
+        );
+        self.shell("kubectl create namespace monitoring").unwrap();
+        wait::until_ok("the namespace's service account", || {
+            self.shell("kubectl get serviceaccount default -n monitoring")
+        })
+        .unwrap();
+        assert!(self.shell(&pod).is_err());
+        self.run("kubectl label namespace monitoring");
+        wait::until_ok("a privileged pod", || self.shell(&pod)).unwrap();
+    }
+
+    fn keep_a_volume(&mut self) {
+        const VOLUME_OF_CLAIM: &str = "kubectl get pvc data-db-0 -o jsonpath={.spec.volumeName}";
+        let volume = self.shell(VOLUME_OF_CLAIM).unwrap();
+        self.placeholders
+            .push(("pv VOLUME", format!("pv {volume}")));
+        let delete_data = self.snippet("persistentVolumeReclaimPolicy");
+        self.shell(&format!(
+            "{}
+            kubectl scale statefulset db --replicas=0
+            kubectl delete pvc data-db-0
+            kubectl wait pv/{volume} --for=jsonpath={{.status.phase}}=Released --timeout=60s",
+            delete_data.replace("Delete", "Retain")
+        ))
+        .unwrap();
+        self.run("claimRef");
+        self.shell(
+            "kubectl scale statefulset db --replicas=1 && kubectl rollout status statefulset/db",
+        )
+        .unwrap();
+        assert_eq!(self.shell(VOLUME_OF_CLAIM).unwrap(), volume);
+        self.shell(&delete_data).unwrap();
+    }
+
     fn restore_and_delete(&mut self) {
         let soon =
             daemon::timestamp::rfc3339_seconds(SystemTime::now() + Duration::from_secs(3600));
@@ -253,7 +292,13 @@ impl Session {
         self.run("restore_points");
         self.shell("kubectl get pvc data-copy && kubectl delete pvc data-copy")
             .unwrap();
-        self.run("accept_data_loss");
+        // No worker is down here. The scenario `durability::defaults` gives this consent for one that is.
+        let consent = self.snippet("--set accept_data_loss");
+        let error = self
+            .shell(&consent.replace(" shop", " shop-1"))
+            .unwrap_err();
+        assert!(error.to_string().contains("has no effect"), "{error}");
+        self.run("\"accept_data_loss\"");
         assert_eq!(
             self.shell("kubectl get nodes -o name")
                 .unwrap()
