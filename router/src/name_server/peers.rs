@@ -92,6 +92,14 @@ impl RecentForwarding {
         }
     }
 
+    /// What remains of it. While the store responds, the requests say nothing about a later loss of the network.
+    pub(super) fn unless_witnessed(self, store: SharedStore) -> Self {
+        match store {
+            SharedStore::Reachable => Self::default(),
+            SharedStore::Absent | SharedStore::Unreachable => self,
+        }
+    }
+
     /// A request on a dead connection counts as both.
     fn succeeds(self) -> bool {
         self.forwarded > 2.0 * self.failed
@@ -224,6 +232,9 @@ mod tests {
         assert_eq!(verdicts(0, 0), [false, false, true]);
         assert_eq!(verdicts(1, 1), [true, false, true]);
         assert_eq!(verdicts(9, 1), [false; 3]);
+        let before_the_loss = RecentForwarding::default().after(9, 0);
+        let kept = before_the_loss.unless_witnessed(Reachable);
+        assert!(kept.suggests_isolation(Unreachable));
     }
 
     #[test]

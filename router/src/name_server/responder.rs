@@ -139,6 +139,7 @@ impl Responder {
                 ),
                 false => RecentForwarding::default(),
             };
+            forwarding = forwarding.unless_witnessed(store);
             let is_isolated = is_alone && forwarding.suggests_isolation(store);
             if !self.is_isolated.replace(is_isolated) && is_isolated {
                 tracing::warn!(
