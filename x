@@ -153,10 +153,6 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   Measure the cost of mutual TLS from router to ingress and of WireGuard beneath VXLAN, each against
                   plain text. Needs root; about 2 minutes. Writes docs/results/encryption.md.
 
-  bench registry  Measure the route registry with 10 to 1,000,000 routes: propagation delay compared with a plain etcd
-                  watch, bulk changes, memory per route, lookups and requests. About 10 minutes. Writes
-                  docs/results/registry.md.
-
   bench broker [ROUNDS]
                   Time an order, up to the first kubectl, against `provisioner apply` of the same cluster. Needs root;
                   about a minute for each round (default: 5). Prints the figures of docs/results/broker.md.
@@ -494,18 +490,17 @@ tool() {
 
 bench() {
     case ${1-} in
-        router) shift; bench_beside router driver "$NEEDS_PEERS" "$@" ;;
+        router) shift; bench_router "$@" ;;
         visitor) shift; bench_in_namespaces visitor "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS procps:sysctl chromium:chromium" "$@" ;;
         control) shift; bench_in_namespaces control "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS util-linux:taskset" "$@" ;;
         path) shift; bench_in_namespaces path "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS $NEEDS_GUARD" "$@" ;;
         nodeguard) shift; bench_in_namespaces nodeguard "$NEEDS_FIREWALLS" "$@" ;;
         encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
-        registry) shift; bench_beside registry release "$NEEDS_ETCD" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
         policies) bench_policies ;;
         volumes) shift; bench_volumes "$@" ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, visitor, path, control, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
+        *) wrong "bench: choose router, visitor, path, control, nodeguard, encryption, policies, volumes, broker or fleet" ;;
     esac
 }
 
@@ -529,22 +524,19 @@ bench_fleet() {
     exec "$target/debug/fleet-bench"
 }
 
-# bench_beside NAME PROFILE NEEDS ARGUMENT...: PROFILE is the driver's. The registry's driver times lookups in its own process.
-bench_beside() {
-    what=$1 profile=$2 needs=$3
-    shift 3
+bench_router() {
     # shellcheck disable=SC2086
-    set_up rust $NEEDS_BUILD $NEEDS_EDGE $needs
-    [ "$what" != router ] || stage peers unpack_peers
+    set_up rust $NEEDS_BUILD $NEEDS_EDGE $NEEDS_PEERS
+    stage peers unpack_peers
     case " $* " in
         *' --help '*) ;;
-        *' --router'[\ =]*) [ "$what" != router ] || [ -x "$target/release/nodeguard" ] || stage 'build for release' build_shipped ;;
+        *' --router'[\ =]*) [ -x "$target/release/nodeguard" ] || stage 'build for release' build_shipped ;;
         *) stage 'build for release' build_shipped ;;
     esac
-    stage 'build bench' quick_cargo build --locked --profile "$profile" --package gatehouse-benches
+    stage 'build bench' quick_cargo build --locked --profile driver --package gatehouse-benches
     hand_over
     GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router GATEHOUSE_NODEGUARD=$target/release/nodeguard \
-        exec "$target/$profile/gatehouse-benches" "$what" "$@"
+        exec "$target/driver/gatehouse-benches" router "$@"
 }
 
 # bench_in_namespaces NAME NEEDS ARGUMENT...

@@ -1,5 +1,4 @@
-//! Gatehouse beside its peers, in the same run on the same machine: `./x bench router`. And the
-//! route registry beside a bare watch of etcd, and among few and many routes: `./x bench registry`.
+//! Gatehouse beside its peers, in the same run on the same machine: `./x bench router`.
 //!
 //! NGINX, HAProxy, the router and a rival built on pingora-proxy stand side by side on one core
 //! and are loaded in turn; client and backend have the other core. What counts is the CPU time a
@@ -19,8 +18,6 @@ mod network;
 mod process;
 mod quiet;
 mod record;
-mod registry;
-mod registry_lookup;
 mod report;
 mod row;
 mod runner;
@@ -36,11 +33,9 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 
 use crate::contender::Contender;
-use crate::registry::RegistryBench;
-use crate::registry_lookup::{RegistryLookup, RegistryMemory};
 use crate::row::Row;
 
-// The router has it, and the table of routes is measured in this very process.
+// The load generators run in this process, and must not be the bottleneck.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -55,14 +50,6 @@ struct Arguments {
 enum Command {
     /// The router beside NGINX, HAProxy and pingora-proxy.
     Router(RouterBench),
-    /// The route registry: how fast a change is in force, and what many routes cost.
-    Registry(RegistryBench),
-    /// Lookups in small and large tables; a process of its own, which `registry` starts.
-    #[command(hide = true)]
-    RegistryLookup(RegistryLookup),
-    /// What a number of routes takes; a process of its own, which `registry-lookup` starts.
-    #[command(hide = true)]
-    RegistryMemory(RegistryMemory),
 }
 
 /// What to run. Without --contender, --rows and --baseline everything is run and the results are written to
@@ -105,13 +92,8 @@ pub(crate) struct RouterBench {
 }
 
 fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
-        Command::Router(bench) => runner::run(bench),
-        Command::Registry(bench) => registry::run(&bench),
-        Command::RegistryLookup(bench) => registry_lookup::tell(&bench),
-        Command::RegistryMemory(one) => registry_lookup::memory::tell(&one),
-    };
-    match result {
+    let Command::Router(bench) = Arguments::parse().command;
+    match runner::run(bench) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");

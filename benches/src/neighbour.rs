@@ -2,6 +2,7 @@
 //! misbehaves. Every contender has the same limits on A, in its own terms.
 
 pub(crate) mod noise;
+mod quantile;
 pub(crate) mod report;
 pub(crate) mod steady;
 

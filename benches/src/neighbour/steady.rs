@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use super::quantile::quantile;
 use crate::load::Target;
 use crate::load::exchange::{Connection, Version, client};
-use crate::registry::quantile::quantile;
 
 /// Tenant B's requests per second.
 pub(crate) const RATE: u32 = 1_000;
