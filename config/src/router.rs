@@ -208,7 +208,7 @@ pub struct Timeouts {
     /// A connection to a TCP port or to the PostgreSQL listener without a byte. 24 h.
     pub tcp_idle: Duration,
     /// How long an endpoint that failed is ejected the first time. 5 s.
-    pub endpoint_rest: Duration,
+    pub ejection: Duration,
     /// How long an endpoint takes to get its full share of requests after an ejection. 10 s.
     pub slow_start: Duration,
     /// How long the router goes on as before at the end while it says that it is not ready, so that

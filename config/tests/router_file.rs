@@ -67,7 +67,7 @@ fn three_lines_are_enough_and_the_rest_has_defaults() {
     assert_eq!(router.timeouts.connect, seconds(3));
     assert_eq!(router.timeouts.upstream_idle, seconds(55));
     assert_eq!(router.timeouts.upgraded_idle, seconds(3600));
-    assert_eq!(router.timeouts.endpoint_rest, seconds(5));
+    assert_eq!(router.timeouts.ejection, seconds(5));
     assert_eq!(router.timeouts.drain_delay, Duration::ZERO);
     assert_eq!(router.timeouts.drain, seconds(30));
     assert_eq!(router.limits.head_bytes, 32 * 1024);
@@ -312,15 +312,11 @@ fn timeouts() {
 }
 
 #[test]
-fn ejection_is_also_read_by_its_older_name() {
-    for (fields, seconds) in [
-        ("ejection: 7s", 7),
-        ("endpoint_rest: 8s", 8),
-        ("endpoint_rest: 8s, ejection: 7s", 7),
-    ] {
-        let timeouts = with(&format!("timeouts: {{{fields}}}")).unwrap().timeouts;
-        assert_eq!(timeouts.endpoint_rest.as_secs(), seconds, "{fields}");
-    }
+fn the_former_name_of_ejection_is_refused_with_the_current_one() {
+    let timeouts = with("timeouts: {ejection: 7s}").unwrap().timeouts;
+    assert_eq!(timeouts.ejection.as_secs(), 7);
+    let report = with("timeouts: {endpoint_rest: 8s}").unwrap_err().report();
+    assert!(report.contains("rename it to `ejection`"), "{report}");
 }
 
 #[test]

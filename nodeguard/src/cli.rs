@@ -230,19 +230,6 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_also_accepted_by_their_older_names() {
-        let parsed = |line: &str| format!("{:?}", Cli::try_parse_from(line.split(' ')).unwrap());
-        assert_eq!(
-            parsed("nodeguard verify --awake 80"),
-            parsed("nodeguard verify --liveness-port 80")
-        );
-        assert_eq!(
-            parsed("nodeguard explain ::1 ::2 80 --by-another-device"),
-            parsed("nodeguard explain ::1 ::2 80 --reverse-path-fails")
-        );
-    }
-
-    #[test]
     fn the_examples_of_help_parse() {
         let lines = EXAMPLES
             .lines()

@@ -448,7 +448,7 @@ impl Guard {
                 .addresses
                 .difference(&devices.addresses)
                 .collect();
-            tracing::info!(added = ?came, removed = ?went, ?came, ?went, "node addresses changed");
+            tracing::info!(added = ?came, removed = ?went, "node addresses changed");
             let changes = came.len() + went.len();
             *self.followed.entry("address".to_owned()).or_default() += changes as u64;
         }

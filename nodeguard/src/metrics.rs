@@ -48,9 +48,7 @@ pub fn render(numbers: &Numbers<'_>) -> String {
         /// Repairs of external changes to the nftables table or the BPF attachments.
         nodeguard_repairs_total{what: what} = *count, for (what, count) in daemon().flat_map(|it| &it.repairs);
         /// Devices and addresses that were added to or removed from the node.
-        nodeguard_network_changes_total{what: what} = *count, for (what, count) in daemon().flat_map(|it| &it.followed);
-        /// Older name of nodeguard_network_changes_total.
-        nodeguard_followed_total{what: what} = *count, for (what, count) in daemon().flat_map(|it| &it.followed);
+        nodeguard_network_changes_total{what: what} = *count, for (what, count) in daemon().flat_map(|it| &it.network_changes);
         /// Configuration reloads, by outcome: followed (applied) or refused (rejected).
         nodeguard_reloads_total{outcome: outcome} = count,
             for (outcome, count) in [("followed", numbers.reloads.0), ("refused", numbers.reloads.1)];

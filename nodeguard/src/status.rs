@@ -167,9 +167,6 @@ pub struct DaemonStatus {
     /// Repairs since then, by what had happened.
     pub repairs: BTreeMap<String, u64>,
     /// Devices and addresses that came or went and were taken in, by which.
-    pub followed: BTreeMap<String, u64>,
-    /// The same under its standard name. Older daemons do not send it.
-    #[serde(default)]
     pub network_changes: BTreeMap<String, u64>,
     /// How the last reload of the files ended: everything that was wrong; empty if nothing was.
     pub refused: Vec<String>,

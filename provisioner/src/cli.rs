@@ -296,26 +296,3 @@ fn execute(command: Command, scope: Scope<'_>) -> anyhow::Result<u8> {
         Command::Host(_) => unreachable!("`main` runs these itself"),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(line: &str) -> String {
-        let words = ["provisioner"].into_iter().chain(line.split(' '));
-        format!("{:?}", Cli::try_parse_from(words).unwrap())
-    }
-
-    #[test]
-    fn old_flags_mean_the_same_as_their_standard_names() {
-        for (command, old, new) in [
-            ("apply", "--accept-answers", "--accept-response-changes"),
-            ("backup create -r a", "--kept", "--pre-change"),
-            ("backup create -r a", "--folder b", "--directory b"),
-        ] {
-            let with = |flag| parsed(&format!("{command} {flag}"));
-            assert_eq!(with(old), with(new));
-            assert_ne!(with(new), parsed(command));
-        }
-    }
-}

@@ -222,11 +222,10 @@ fn describe(status: &Status, registry: &RegistryStatus) -> Value {
     };
     let left_out_files = refused.iter().map(|it| {
         let file = it.file.display().to_string();
-        json!({ "file": file, "last_good_active": it.stays, "last_good_in_force": it.stays })
+        json!({ "file": file, "last_good_active": it.stays })
     });
     let skipped_files: Vec<_> = left_out_files.collect();
     let skipped_routes: Vec<_> = registry.shown.iter().map(left_out).collect();
-    // `left_out`, `not_in_force` and `last_good_in_force` are the keys of earlier releases.
     json!({
         "version": env!("CARGO_PKG_VERSION"),
         "generation": status.generation,
@@ -238,14 +237,11 @@ fn describe(status: &Status, registry: &RegistryStatus) -> Value {
             "needs_restart": needs_restart,
             "warnings": warnings,
             "skipped": skipped_files,
-            "left_out": skipped_files,
         },
         "registry": {
             "routes": registry.routes,
             "skipped": registry.left_out,
             "skipped_routes": skipped_routes,
-            "left_out": registry.left_out,
-            "not_in_force": skipped_routes,
         },
     })
 }
@@ -370,11 +366,9 @@ mod tests {
         assert_eq!(config["generation"], 2);
         let registry = &config["registry"];
         assert_eq!(
-            (&registry["routes"], &registry["left_out"]),
+            (&registry["routes"], &registry["skipped"]),
             (&json!(2), &json!(1))
         );
-        assert_eq!(registry["skipped"], registry["left_out"]);
-        assert_eq!(registry["skipped_routes"], registry["not_in_force"]);
         let left_out = &registry["skipped_routes"][0];
         assert_eq!(left_out["host"], "www.example.org");
         assert_eq!(left_out["tenant"], "globex");
@@ -443,7 +437,6 @@ mod tests {
         assert!(error["file"].as_str().unwrap().ends_with("acme.yaml"));
         let reload = &config["last_reload"];
         assert_eq!(reload["skipped"][0]["last_good_active"], true);
-        assert_eq!(reload["left_out"][0]["last_good_in_force"], true);
         let (status, text) = ask(&admin, "/readyz");
         assert_eq!(status, StatusCode::OK);
         assert!(

@@ -139,6 +139,23 @@ impl<'a> Fields<'a> {
         self.at_field(name, |reader, place| reader.refuse(place, reason));
     }
 
+    /// Refuses a field's former name with its current one, which is too different to be suggested as a correction.
+    pub(crate) fn refuse_renamed(&mut self, former: &'static str, current: &str) {
+        if let Mode::Read {
+            entries,
+            reader,
+            known,
+            ..
+        } = &mut self.0
+            && let Some(entry) = find(entries, former)
+        {
+            known.push(former);
+            let reason = InvalidValue::new(format!("unknown field {}", quoted(former)));
+            let help = format!("rename it to {}", quoted(current));
+            reader.refuse(entry.key_position, reason.help(help));
+        }
+    }
+
     /// Records that a field is accepted, but is probably a mistake beside the others.
     pub(crate) fn warn(&mut self, name: &'static str, reason: InvalidValue) {
         self.at_field(name, |reader, place| reader.warn(place, reason));

@@ -412,19 +412,14 @@ impl Mapping for Timeouts {
                 .usually(60 * SECOND, 30 * DAY),
             json!("24h"),
         );
-        let ejection = f.inherited(
+        let ejection = f.defaulted(
             "ejection",
             "How long a failed endpoint is ejected. Each further failure doubles the time, up to a \
              minute.",
             duration(),
-            &json!("5s"),
-        );
-        let endpoint_rest = f.defaulted(
-            "endpoint_rest",
-            "Older name of `ejection`. Ignored if `ejection` is set.",
-            duration(),
             json!("5s"),
         );
+        f.refuse_renamed("endpoint_rest", "ejection");
         let slow_start = f.defaulted(
             "slow_start",
             "How long an endpoint takes to ramp up to its full share of requests after an \
@@ -475,7 +470,7 @@ impl Mapping for Timeouts {
             response_idle: response_idle?,
             upgraded_idle: upgraded_idle?,
             tcp_idle: tcp_idle?,
-            endpoint_rest: ejection?.unwrap_or(endpoint_rest?),
+            ejection: ejection?,
             slow_start: slow_start?,
             drain_delay: drain_delay?,
             drain: drain?.unwrap_or(30 * SECOND),

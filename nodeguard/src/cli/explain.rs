@@ -41,7 +41,7 @@ pub(super) struct ExplainArgs {
     #[arg(long)]
     reply: bool,
     /// Assume that the packet arrives on a device that has no route back to its source
-    #[arg(long = "reverse-path-fails", alias = "by-another-device")]
+    #[arg(long = "reverse-path-fails")]
     by_another_device: bool,
     #[command(flatten)]
     config: ConfigArgs,

@@ -13,12 +13,7 @@ pub(super) struct VerifyArgs {
     #[command(flatten)]
     config: ConfigArgs,
     /// A port that is not isolated, used to check that a node is up; a refused connection counts as up
-    #[arg(
-        long = "liveness-port",
-        alias = "awake",
-        value_name = "PORT",
-        default_value_t = 22
-    )]
+    #[arg(long = "liveness-port", value_name = "PORT", default_value_t = 22)]
     awake: u16,
     /// Print JSON
     #[arg(long)]

@@ -56,7 +56,6 @@ impl Guard {
                 pid: std::process::id(),
                 started: unix_seconds(self.started),
                 repairs: self.repairs.clone(),
-                followed: self.followed.clone(),
                 network_changes: self.followed.clone(),
                 refused: self.reloads.reasons.clone(),
                 reloaded: unix_seconds(self.reloads.at),

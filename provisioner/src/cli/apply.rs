@@ -25,7 +25,7 @@ pub(super) struct ApplyArgs {
     #[command(flatten)]
     rescue: RescueArgs,
     /// Switch to another ingress controller even if its responses differ from the current one's
-    #[arg(long = "accept-response-changes", alias = "accept-answers")]
+    #[arg(long = "accept-response-changes")]
     accept_answers: bool,
 }
 

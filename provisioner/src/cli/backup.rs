@@ -71,12 +71,7 @@ struct CreateArgs {
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Write the backup to this directory, and keep only the newest seven there
-    #[arg(
-        long = "directory",
-        alias = "folder",
-        value_name = "DIR",
-        conflicts_with = "output"
-    )]
+    #[arg(long = "directory", value_name = "DIR", conflicts_with = "output")]
     folder: Option<PathBuf>,
     /// Directory for the data of volumes; default: CLUSTER.volumes beside the backup file
     #[arg(long, value_name = "DIR", conflicts_with_all = ["folder", "kept"])]
@@ -88,7 +83,7 @@ struct CreateArgs {
     #[arg(long, requires = "here", conflicts_with_all = ["output", "folder"], hide = true)]
     to_command: bool,
     /// Use the snapshot that `apply` saved before the last upgrade or etcd membership change, not the current state
-    #[arg(long = "pre-change", alias = "kept")]
+    #[arg(long = "pre-change")]
     kept: bool,
 }
 

@@ -16,17 +16,11 @@ use super::{ClusterArgs, FAILED, OK, exit_code};
 use crate::model::plan::Approval;
 use crate::operations::{self, Environment, Error, HostCertificate, Wanted};
 
-/// Name and help text of the expiry metric, and of its name in earlier releases.
-const METRICS: [(&str, &str); 2] = [
-    (
-        "gatehouse_certificate_expiry_timestamp_seconds",
-        "Expiry of a cluster's certificate as a Unix timestamp; 0 if it is missing or unusable.",
-    ),
-    (
-        "gatehouse_certificate_end_timestamp_seconds",
-        "Deprecated: use gatehouse_certificate_expiry_timestamp_seconds.",
-    ),
-];
+/// The name and the help text of the expiry metric.
+const METRIC: (&str, &str) = (
+    "gatehouse_certificate_expiry_timestamp_seconds",
+    "Expiry of a cluster's certificate as a Unix timestamp; 0 if it is missing or unusable.",
+);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -213,12 +207,11 @@ fn shown(held: &[HostCertificate]) -> String {
 
 fn metrics(cluster: &str, held: &[HostCertificate]) -> String {
     let mut page = Page::default();
-    for (name, help) in METRICS {
-        page.family(name, Kind::Gauge, help);
-        for it in held {
-            let labels = [("cluster", cluster), ("host", &it.host), ("path", &it.path)];
-            page.sample(&labels, it.ends.unwrap_or(0));
-        }
+    let (name, help) = METRIC;
+    page.family(name, Kind::Gauge, help);
+    for it in held {
+        let labels = [("cluster", cluster), ("host", &it.host), ("path", &it.path)];
+        page.sample(&labels, it.ends.unwrap_or(0));
     }
     page.finish()
 }
@@ -234,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_expiry_is_reported_under_its_standard_and_its_old_name() {
+    fn the_expiry_is_reported_as_json_and_as_a_metric() {
         let held = [HostCertificate {
             host: "m1".to_owned(),
             path: "/ca.crt".to_owned(),
@@ -243,14 +236,11 @@ mod tests {
         }];
         let json = serde_json::to_value(&held[0]).unwrap();
         assert_eq!(json["expires"], 1234);
-        assert_eq!(json["ends"], 1234);
         let (text, path) = (metrics("acme", &held), &held[0].path);
-        for word in ["expiry", "end"] {
-            let name = format!("gatehouse_certificate_{word}_timestamp_seconds");
-            let lines = format!(
-                "# TYPE {name} gauge\n{name}{{cluster=\"acme\",host=\"m1\",path=\"{path}\"}} 1234\n"
-            );
-            assert!(text.contains(&lines), "{text}");
-        }
+        let name = "gatehouse_certificate_expiry_timestamp_seconds";
+        let lines = format!(
+            "# TYPE {name} gauge\n{name}{{cluster=\"acme\",host=\"m1\",path=\"{path}\"}} 1234\n"
+        );
+        assert!(text.contains(&lines), "{text}");
     }
 }

@@ -57,11 +57,11 @@ pub struct Plan {
 /// One step. It can be repeated, whether it was done before, half done or not at all.
 #[derive(Clone, Debug, Serialize)]
 pub struct Step {
-    /// The name of the step's phase, as `plan --json` has it under `phase`.
-    #[serde(skip)]
+    /// The name of the step's phase.
+    #[serde(rename = "phase_name")]
     pub phase: &'static str,
     /// The phase that [`Step::phase`] names for the library's callers. Only [`Step::new`] and [`Step::moved_to`] set the two.
-    #[serde(flatten)]
+    #[serde(skip)]
     pub(crate) phase_id: Phase,
     /// The host that it changes.
     pub host: String,
@@ -96,7 +96,7 @@ impl Step {
         action: Action,
     ) -> Self {
         Self {
-            phase: phase.key(),
+            phase: phase.display_name(),
             phase_id: phase,
             host: host.to_owned(),
             what: what.into(),
@@ -112,7 +112,7 @@ impl Step {
     /// Returns the step as a part of another phase.
     pub(crate) fn moved_to(self, phase: Phase) -> Self {
         Self {
-            phase: phase.key(),
+            phase: phase.display_name(),
             phase_id: phase,
             ..self
         }

@@ -78,8 +78,7 @@ pub(crate) fn apply_with_order(
     environment: &Environment<'_>,
     order: Option<&str>,
 ) -> Result<Applied, Error> {
-    let mut reconciler =
-        Reconciler::connect(wanted, options.with_deprecated_fields(), environment)?;
+    let mut reconciler = Reconciler::connect(wanted, options.clone(), environment)?;
     let result = reconciler.run(Rotation::Nothing);
     // The broker releases hosts only after these two results, so a stored order never lists a released host.
     if let (

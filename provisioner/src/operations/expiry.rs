@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use agent::component::{Authority, Shared};
 use agent::layout;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::host::environment::Environment;
 use crate::host::site::Site;
@@ -40,7 +40,7 @@ pub struct HostCertificate {
     /// Its alternative names.
     pub names: Vec<String>,
     /// Its expiry in seconds since 1970; `None` if it is missing or unusable.
-    #[serde(flatten, serialize_with = "expiry_keys")]
+    #[serde(rename = "expires")]
     pub ends: Option<i64>,
     /// Why it needs attention.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,9 +119,4 @@ fn of_authority(
         ends: first,
         problem,
     }
-}
-
-/// `ends` is the key of earlier releases.
-fn expiry_keys<S: Serializer>(seconds: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map([("expires", seconds), ("ends", seconds)])
 }

@@ -2,7 +2,6 @@
 
 mod adoption;
 pub(crate) mod audit;
-mod deprecated;
 mod manifests;
 mod options;
 mod outdated;
@@ -29,8 +28,6 @@ use config::platform::PlatformSpec;
 pub use self::adoption::adopt;
 pub(crate) use self::adoption::adopt_trusting;
 pub use self::audit::{AuditEntry, audit_log};
-#[allow(deprecated, reason = "callers get the warning")]
-pub use self::deprecated::{WantedPlatform, apply, maintain};
 pub(crate) use self::manifests::with_installed_bundles;
 pub use self::options::Options;
 pub(crate) use self::options::missing_backups;
@@ -66,7 +63,6 @@ pub fn plan(
     options: &super::ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<(Plan, Vec<Problem>), Error> {
-    let options = &options.with_deprecated_fields();
     let site = connect(wanted, &options.platform, environment)?;
     let found = wanted.look(&site)?;
     let mut view = options.departures.view(wanted, &found);

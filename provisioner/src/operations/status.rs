@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use broker::model::record::{Component, System};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::{Departures, Preview};
 use crate::checks::health;
@@ -34,7 +34,6 @@ pub struct StatusOptions {
 #[derive(Debug, Serialize)]
 pub struct Status {
     /// Whether there are no [problems](Status::problems), be they the platform's or the tenant's.
-    #[serde(flatten, serialize_with = "health_keys")]
     pub healthy: bool,
     /// The node of each host that runs pods, whether or not the host is reachable.
     #[serde(skip)]
@@ -139,11 +138,6 @@ pub enum NodeState {
     NotReady,
     /// No API server responds.
     Unknown,
-}
-
-/// `well` is the key of earlier releases.
-fn health_keys<S: Serializer>(healthy: &bool, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map([("healthy", healthy), ("well", healthy)])
 }
 
 #[derive(Debug, Serialize)]
@@ -467,8 +461,6 @@ mod tests {
         assert_eq!(json["problems"][0]["code"], "addon");
         assert_eq!(json["problems"][0]["owner"], "tenant");
         assert_eq!(json["healthy"], true);
-        assert_eq!(json["well"], true);
         assert_eq!(json["etcd"]["responding"], 2);
-        assert_eq!(json["etcd"]["answering"], 2);
     }
 }

@@ -119,8 +119,6 @@ fn as_json(result: &Result<Built, ConfigErrors>) -> serde_json::Value {
             "ok": built.refused.is_empty(),
             "errors": Refused::all_errors(&built.refused).map_or_else(|| json!([]), |it| it.to_json()),
             "skipped": skipped(built),
-            // The key of earlier releases.
-            "left_out": skipped(built),
             "warnings": built.warnings,
             "counts": {
                 "route_files": built.route_files(),
@@ -149,13 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn skipped_files_are_listed_under_both_keys() {
+    fn skipped_files_are_listed() {
         let files = Files::new();
         files.write("routes.d/broken.yaml", "tenant: [\n");
         let json = as_json(&build_once(&files.config(), SystemTime::now()));
         let file = json["skipped"][0].as_str().unwrap();
         assert!(file.ends_with("broken.yaml"), "{json}");
-        assert_eq!(json["left_out"], json["skipped"]);
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Attempts {
         is_repeatable: bool,
     ) -> bool {
         if matches!(failure, Failure::UpstreamLost) {
-            pools.lost(endpoint, settings.timeouts.endpoint_rest);
+            pools.lost(endpoint, settings.timeouts.ejection);
         }
         if self.again || !is_repeatable || !failure.is_of_connection() {
             return false;

@@ -220,7 +220,7 @@ impl Session<'_> {
             if failure == Failure::UpstreamLost {
                 worker
                     .pools
-                    .lost(&lease.endpoint, settings.timeouts.endpoint_rest);
+                    .lost(&lease.endpoint, settings.timeouts.ejection);
             }
         }
         Ok(())

@@ -232,7 +232,7 @@ impl Pools {
         let connecting = turn.connect(|| connect(&state.endpoint, Wanted::Http1, within));
         let stream = connecting
             .await
-            .inspect_err(|error| self.failed(state, error, timeouts.endpoint_rest))?;
+            .inspect_err(|error| self.failed(state, error, timeouts.ejection))?;
         self.metrics.upstream_connect(Connect::Ok);
         let new = Idle {
             stream,
@@ -281,7 +281,7 @@ impl Pools {
                 }
                 Err(ConnectError::Limited(limit)) => return Err(limit.into()),
                 Err(error) => {
-                    let rest = settings.timeouts.endpoint_rest;
+                    let rest = settings.timeouts.ejection;
                     match (&error, endpoint.endpoint.protocol) {
                         // One that is busy works.
                         (ConnectError::Busy, _) => {}

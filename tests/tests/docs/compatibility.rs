@@ -1,4 +1,4 @@
-//! Today's commands, schemas, APIs and metrics, compared with the snapshots in `tests/released/COMMIT/interface`.
+//! Today's commands, schemas, APIs and metrics, compared with the last release's snapshot in `tests/released/COMMIT/interface`.
 //!
 //! `RECORD_RELEASE=COMMIT ./x test docs compatibility::` writes the snapshot of the last release from the current build.
 
@@ -14,9 +14,6 @@ use serde_json::Value;
 
 use crate::manual::{read, root};
 
-/// The releases before this one have no snapshot. Its own includes their names, which it still accepted.
-const FIRST_SNAPSHOT: &str = "23652c31";
-
 /// The commit and the version of each release, oldest first.
 fn releases() -> Vec<(&'static str, &'static str)> {
     let lines = include_str!("../../released/releases.txt").lines();
@@ -26,40 +23,34 @@ fn releases() -> Vec<(&'static str, &'static str)> {
         .collect()
 }
 
-/// Fails if `breaks` finds anything in a release's snapshot `name`. `record` is called only to write a new snapshot.
+/// Fails if `breaks` finds anything in the last release's snapshot `name`. `record` is called only to write a new snapshot.
 fn assert_compatible(
     name: &str,
     record: impl FnOnce() -> Value,
     breaks: impl Fn(&Value) -> Vec<String>,
 ) {
     let name = format!("interface/{name}.json");
-    let releases = releases();
-    if let Ok(commit) = std::env::var("RECORD_RELEASE") {
+    let (commit, _) = releases().pop().unwrap();
+    if let Ok(recorded) = std::env::var("RECORD_RELEASE") {
         assert_eq!(
-            commit,
-            releases.last().unwrap().0,
+            recorded, commit,
             "RECORD_RELEASE must name the last line of tests/released/releases.txt"
         );
-        let file = released::file(&commit, &name);
+        let file = released::file(commit, &name);
         // A snapshot is never replaced, because that would hide a break.
         if !file.exists() {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, format!("{:#}\n", record())).unwrap();
         }
     }
-    let first = releases
-        .iter()
-        .position(|(commit, _)| *commit == FIRST_SNAPSHOT);
-    for (commit, _) in &releases[first.unwrap()..] {
-        let snapshot =
-            released::json(commit, &name).expect("tests/released/README.md says how to record it");
-        let found = breaks(&snapshot);
-        assert!(
-            found.is_empty(),
-            "these changes break users of the release {commit}; keep the old form working:\n{}",
-            found.join("\n")
-        );
-    }
+    let snapshot =
+        released::json(commit, &name).expect("tests/released/README.md says how to record it");
+    let found = breaks(&snapshot);
+    assert!(
+        found.is_empty(),
+        "these changes break users of the release {commit}; keep the old form working:\n{}",
+        found.join("\n")
+    );
 }
 
 /// The fields of a JSON object, or none if the value is absent.

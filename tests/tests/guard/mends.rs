@@ -322,14 +322,12 @@ fn devices_and_addresses_are_followed() {
     let daemon = status.daemon.unwrap();
     assert_eq!(daemon.repairs.len(), 0, "nobody broke anything");
     // Two devices and an address that came and went; devices bring addresses of their own.
-    assert_eq!(daemon.followed["device"], 4);
-    assert!(daemon.followed["address"] >= 2, "{:?}", daemon.followed);
+    let changes = daemon.network_changes;
+    assert_eq!(changes["device"], 4);
+    assert!(changes["address"] >= 2, "{changes:?}");
     let page = scene.guard.page("/metrics").unwrap();
-    for name in ["network_changes", "followed"] {
-        let line = format!("nodeguard_{name}_total{{what=\"device\"}} 4");
-        assert!(page.contains(&line), "{page}");
-    }
-    assert_eq!(daemon.network_changes, daemon.followed);
+    let line = "nodeguard_network_changes_total{what=\"device\"} 4";
+    assert!(page.contains(line), "{page}");
     scene.assert_enforced();
     scene.finish();
 }

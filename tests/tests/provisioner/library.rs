@@ -1,4 +1,4 @@
-//! `provisioner::operations` as the release 23652c31 offered it.
+//! `provisioner::operations` as the last release offered it.
 //!
 //! The compiler is the test: whatever stops this file from compiling also breaks a user's program. That includes a new field in a
 //! struct whose fields are all public, and a new variant of an enum. Add what a later release offers, and change nothing else.
@@ -7,8 +7,6 @@
     clippy::type_complexity,
     reason = "the signatures are written out on purpose"
 )]
-
-mod deprecated;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};

@@ -80,7 +80,7 @@ fn every_kind_of_failure_ejects_an_endpoint(version: Version) {
         ("responds 503", |it| reply(it, UNAVAILABLE), 5),
     ];
     for (kind, script, expected) in kinds {
-        let edge = edge("http1", "endpoint_rest: 1h");
+        let edge = edge("http1", "ejection: 1h");
         let _good = Backend::answering(edge.port(9001), OK).unwrap();
         let _bad = Backend::start(edge.port(9002), script).unwrap();
         let router = edge.start().unwrap();
@@ -90,7 +90,7 @@ fn every_kind_of_failure_ejects_an_endpoint(version: Version) {
 }
 
 fn an_endpoint_that_times_out_is_ejected(version: Version) {
-    let edge = edge("http1", "endpoint_rest: 1h, response_head: 3s");
+    let edge = edge("http1", "ejection: 1h, response_head: 3s");
     let _good = Backend::answering(edge.port(9001), OK).unwrap();
     let _bad = Backend::start(edge.port(9002), Conversation::until_closed).unwrap();
     let _router = edge.start().unwrap();
@@ -98,7 +98,7 @@ fn an_endpoint_that_times_out_is_ejected(version: Version) {
 }
 
 fn an_http2_endpoint_that_resets_every_stream_is_ejected(version: Version) {
-    let edge = edge("http2", "endpoint_rest: 1h");
+    let edge = edge("http2", "ejection: 1h");
     let _good = Http2Backend::start(edge.port(9001), 100, |request, mut respond| async move {
         let mut body = request.into_body();
         while body.data().await.is_some() {}
@@ -118,7 +118,7 @@ fn an_http2_endpoint_that_resets_every_stream_is_ejected(version: Version) {
 }
 
 fn a_broken_application_ejects_at_most_half_of_the_endpoints(version: Version) {
-    let edge = edge("http1", "endpoint_rest: 1h");
+    let edge = edge("http1", "ejection: 1h");
     let _both = [9001, 9002].map(|port| Backend::answering(edge.port(port), UNAVAILABLE).unwrap());
     let router = edge.start().unwrap();
     assert_eq!(lost(&edge, version, 30), 30);
@@ -139,7 +139,7 @@ fn recovering(edge: &Edge, port: u16) -> (Backend, Arc<AtomicBool>) {
 }
 
 fn when_all_are_ejected_the_first_that_serves_returns(version: Version) {
-    let edge = edge("http1", "endpoint_rest: 1h");
+    let edge = edge("http1", "ejection: 1h");
     let ((_first, healthy), _second) = (recovering(&edge, 9001), recovering(&edge, 9002));
     let router = edge.start().unwrap();
     assert_eq!(lost(&edge, version, 4), 4);
@@ -150,7 +150,7 @@ fn when_all_are_ejected_the_first_that_serves_returns(version: Version) {
 }
 
 fn an_endpoint_returns_with_slow_start(version: Version) {
-    let edge = edge("http1", "endpoint_rest: 100ms, slow_start: 1h");
+    let edge = edge("http1", "ejection: 100ms, slow_start: 1h");
     let _good = Backend::answering(edge.port(9001), OK).unwrap();
     let (returning, healthy) = recovering(&edge, 9002);
     let _router = edge.start().unwrap();
@@ -167,7 +167,7 @@ fn an_endpoint_returns_with_slow_start(version: Version) {
 
 fn a_broken_application_ejects_no_ingress_and_a_broken_ingress_is_ejected(version: Version) {
     for failure in [UNAVAILABLE, b"", b"SSH-2.0-OpenSSH\r\n\r\n"] {
-        let edge = edge("http1", "endpoint_rest: 1h");
+        let edge = edge("http1", "ejection: 1h");
         edge.certificate("acme", &["*.acme.example.org"], KeyKind::Ecdsa)
             .unwrap();
         let upstream = Upstream::plain("web", &[edge.port(9001), edge.port(9002)]);
@@ -211,7 +211,7 @@ fn a_broken_application_ejects_no_ingress_and_a_broken_ingress_is_ejected(versio
 
 fn the_heavier_endpoint_is_ejected_only_if_the_lighter_one_does_better(version: Version) {
     for (response, is_ejected) in [(OK, true), (UNAVAILABLE, false)] {
-        let edge = edge("http1", "endpoint_rest: 1h");
+        let edge = edge("http1", "ejection: 1h");
         let light = Backend::answering(edge.port(9001), response).unwrap();
         let heavy = Backend::answering(edge.port(9002), UNAVAILABLE).unwrap();
         let endpoints = format!(

@@ -216,7 +216,7 @@ fn clients_do_not_notice_endpoints_that_refuse_close_or_hang() {
         assert_eq!(failed.count(), lost);
         assert_eq!(
             router
-                .metric("router_upstream_endpoint_rests_total ")
+                .metric("router_upstream_endpoint_ejections_total ")
                 .unwrap(),
             1
         );

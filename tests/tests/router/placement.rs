@@ -96,7 +96,7 @@ impl Cluster {
 fn edge(protocol: &'static str) -> Edge {
     let mut edge = Edge::new("placement").unwrap();
     edge.http3 = true;
-    edge.more = "timeouts: {endpoint_rest: 1h}\n".to_owned();
+    edge.more = "timeouts: {ejection: 1h}\n".to_owned();
     edge.certificate("acme", &[HOST], KeyKind::Ecdsa).unwrap();
     let endpoints = NODES.map(|node| edge.port(9001 + u16::from(node)));
     let upstream = Upstream {

@@ -316,7 +316,7 @@ fn an_answer_that_says_close_ends_the_connection(version: Version) {
 
 fn an_endpoint_that_refuses_is_passed_over_and_rests(version: Version) {
     let mut edge = edge_for_all("upstream-refuses");
-    edge.more = "timeouts:\n  endpoint_rest: 1h\n".into();
+    edge.more = "timeouts:\n  ejection: 1h\n".into();
     let endpoints = [edge.port(9001), edge.port(9002)];
     let routes = route_file(
         "acme",
@@ -353,7 +353,7 @@ fn an_endpoint_that_refuses_is_passed_over_and_rests(version: Version) {
 
 fn an_endpoint_comes_back_after_its_rest(version: Version) {
     let mut edge = edge_for_all("upstream-returns");
-    edge.more = "timeouts:\n  endpoint_rest: 100ms\n".into();
+    edge.more = "timeouts:\n  ejection: 100ms\n".into();
     let _router = edge.start().unwrap();
     let mut client = edge.client(version, HOST).unwrap();
     let answer = client.exchange(get("/")).unwrap();

@@ -1,6 +1,6 @@
 //! etcd's quorum, alarms and database sizes. Pure.
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::model::plan::{Seen, View};
 use crate::model::problem::{Code, Owner, Problem, messages};
@@ -18,7 +18,7 @@ pub(crate) struct Report {
     /// Members with a vote; 0 if no master gives the member list.
     pub voters: usize,
     /// How many of them answer.
-    #[serde(flatten, serialize_with = "responding_keys")]
+    #[serde(rename = "responding")]
     pub answering: usize,
     /// How many more may be lost.
     pub tolerates: usize,
@@ -29,11 +29,6 @@ pub(crate) struct Report {
     /// Empty if it is healthy.
     #[serde(serialize_with = "messages")]
     pub problems: Vec<Problem>,
-}
-
-/// `answering` is the key of earlier releases.
-fn responding_keys<S: Serializer>(count: &usize, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map([("responding", count), ("answering", count)])
 }
 
 /// A member's database. `None`: unknown.

@@ -30,15 +30,6 @@ pub trait Transport: Send + Sync {
         None
     }
 
-    /// A command that runs a shell script on a host. `None`: there is no such command.
-    #[deprecated(
-        since = "0.3.0",
-        note = "operations send all bulk data through `agent_command`"
-    )]
-    fn shell_command(&self, _host: &Host, _script: &str) -> Option<Command> {
-        None
-    }
-
     /// What an operator types to run a command on a host as root.
     fn ssh_line(&self, host: &Host, command: &str) -> String {
         ssh::Route::new(host, None).typed_as_root(command)
@@ -81,10 +72,6 @@ impl Transport for Client {
 
     fn agent_command(&self, host: &Host, arguments: &[String]) -> Option<Command> {
         Some(self.script_command(host, &ssh::job_script(&self.executable, arguments)))
-    }
-
-    fn shell_command(&self, host: &Host, script: &str) -> Option<Command> {
-        Some(self.script_command(host, script))
     }
 
     fn ssh_line(&self, host: &Host, command: &str) -> String {

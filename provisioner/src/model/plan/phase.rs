@@ -1,7 +1,6 @@
 //! The phases of a plan, and their properties.
 
 use agent::component::Component;
-use serde::{Serialize, Serializer};
 
 use crate::model::render::{self, Context};
 
@@ -68,15 +67,15 @@ impl Phase {
         Self::OF_CLUSTER.iter().position(|phase| *phase == self)
     }
 
-    /// The phase's name in `plan --json`, in the journal and in [`Step::phase`](super::Step::phase). Released names must not change.
-    pub(crate) fn key(self) -> &'static str {
+    /// The phase's name in a plan, in the journal and in [`Step::phase`](super::Step::phase).
+    pub(crate) fn display_name(self) -> &'static str {
         match self {
-            Self::Inventory => "record",
+            Self::Inventory => "inventory",
             Self::Packages => "packages",
             Self::Bundle => "bundle",
-            Self::NodeGuard => "guard",
+            Self::NodeGuard => "node guard",
             Self::WireGuard => "wireguard",
-            Self::Pki => "authorities",
+            Self::Pki => "pki",
             Self::Etcd => "etcd",
             Self::Network => "network",
             Self::ControlPlane => "control plane",
@@ -84,9 +83,9 @@ impl Phase {
             Self::AddOns => "add-ons",
             Self::Mesh => "mesh",
             Self::Registry => "registry",
-            Self::Resize => "sizes",
-            Self::HostRemoval => "departures",
-            Self::Cleanup => "closing",
+            Self::Resize => "resize",
+            Self::HostRemoval => "host removal",
+            Self::Cleanup => "cleanup",
             Self::Setup => "setup",
             Self::Store => "store",
             Self::Routers => "routers",
@@ -95,19 +94,6 @@ impl Phase {
             Self::Secrets => "secrets",
             Self::Clusters => "clusters",
             Self::Maintenance => "maintenance",
-        }
-    }
-
-    /// The name that users see.
-    pub(crate) fn display_name(self) -> &'static str {
-        match self {
-            Self::Inventory => "inventory",
-            Self::NodeGuard => "node guard",
-            Self::Pki => "pki",
-            Self::Resize => "resize",
-            Self::HostRemoval => "host removal",
-            Self::Cleanup => "cleanup",
-            other => other.key(),
         }
     }
 
@@ -230,33 +216,5 @@ impl Phase {
         let mut components = render::components_named(context, |name| parts.contains(&name));
         components.sort_by_key(|component| parts.iter().position(|name| *name == component.name));
         components
-    }
-}
-
-/// A step's JSON has the phase under both of its names.
-impl Serialize for Phase {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map([("phase", self.key()), ("phase_name", self.display_name())])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Phase;
-    use crate::model::plan::{Action, Step};
-
-    #[test]
-    fn a_step_has_the_released_names_of_its_phase() {
-        let step = Step::new(Phase::Etcd, "w1", "", "", Action::Resize);
-        let moved = step.clone().moved_to(Phase::HostRemoval);
-        for (step, key, name) in [
-            (step, "etcd", "etcd"),
-            (moved, "departures", "host removal"),
-        ] {
-            assert_eq!(step.phase, key);
-            let json = serde_json::to_value(step).unwrap();
-            assert_eq!(json["phase"], key);
-            assert_eq!(json["phase_name"], name);
-        }
     }
 }

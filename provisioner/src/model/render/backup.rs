@@ -38,7 +38,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     // The command is read from the cluster's file, since everybody may read a unit.
     let destination = match backup.is_some_and(|it| !it.command.is_empty()) {
         true => "--to-command".to_owned(),
-        false => format!("--folder {FOLDER}"),
+        false => format!("--directory {FOLDER}"),
     };
     let start = format!(
         "{program} backup create --here {} --file {CLUSTER} --recipients {RECIPIENTS} {destination}",

@@ -46,12 +46,6 @@ pub struct Options {
     pub backup: Option<PlatformBackup>,
     /// The IDs of the orders that a restore adopts although only a retired key proves them. With `None`, such an order stops it.
     pub trusted_orders: Option<Vec<String>>,
-    /// Edge hosts to remove without a connection to them.
-    #[deprecated(since = "0.3.0", note = "use `ApplyOptions::departures`")]
-    pub abandon: BTreeSet<String>,
-    /// Take over the hosts' locks even if their holder is still active.
-    #[deprecated(since = "0.3.0", note = "use `ApplyOptions::force_lock`")]
-    pub force_lock: bool,
 }
 
 impl Options {

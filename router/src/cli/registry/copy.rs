@@ -104,8 +104,6 @@ fn told(copied: &Copied) -> serde_json::Value {
         "copied": copied.inventory,
         "removed": copied.removed,
         "expires_in": expires_in,
-        // The key of earlier releases.
-        "soonest_end": expires_in,
     })
 }
 
@@ -137,13 +135,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_expiry_is_reported_under_both_keys() {
+    fn the_earliest_expiry_is_reported() {
         let json = told(&Copied {
             inventory: Inventory::default(),
             removed: 0,
             soonest_end: Some(Duration::from_secs(60)),
         });
         assert_eq!(json["expires_in"], 60);
-        assert_eq!(json["soonest_end"], 60);
     }
 }

@@ -352,7 +352,6 @@ fn metrics_count_routes_and_changes() {
         "router_upstreams 2",
         "router_registry_routes 0",
         "router_registry_routes_skipped 1",
-        "router_registry_left_out 1",
         "router_registry_batches_total 4",
         "router_registry_changes_total 5",
     ] {

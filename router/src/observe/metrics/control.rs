@@ -155,8 +155,6 @@ pub(super) fn render(page: &mut Page, control: &ControlMetrics) {
         router_reloads_total{outcome: outcome} = count.load(Relaxed), for (outcome, count) in reloads;
         /// DNS names of endpoints whose last lookup failed.
         router_endpoint_names_failing = control.names_failing.load().len();
-        /// Deprecated name of router_registry_routes_skipped.
-        router_registry_left_out = control.registry_left_out.load(Relaxed);
     }
     if let expiry @ 1.. = control.soonest_expiry.load(Relaxed) {
         write_metrics! { page,

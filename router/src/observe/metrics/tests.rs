@@ -154,17 +154,6 @@ fn a_failed_reload_shows_until_one_succeeds() {
 }
 
 #[test]
-fn ejections_are_exported_under_both_names() {
-    let registry = registry();
-    registry.add_shard().endpoint_rests.increment();
-    let page = registry.render();
-    for name in ["ejections", "rests"] {
-        let start = format!("router_upstream_endpoint_{name}_total ");
-        assert_eq!(line(&page, &start), "1");
-    }
-}
-
-#[test]
 fn a_gauge_does_not_wrap_below_zero() {
     let gauge = Gauge::default();
     gauge.decrement();

@@ -84,7 +84,7 @@ impl Pools {
             Verdict::Failed(reason) if blame() => reason,
             Verdict::Failed(_) => return,
         };
-        if self.rest(state, timeouts.endpoint_rest) && may_log(&state.endpoint.tenant) {
+        if self.rest(state, timeouts.ejection) && may_log(&state.endpoint.tenant) {
             let (tenant, endpoint) = (&*upstream.tenant, state.endpoint.address);
             tracing::warn!(tenant, %endpoint, reason, "endpoint ejected after failed requests");
         }
@@ -121,7 +121,7 @@ impl Pools {
         state.rest.look();
         let Timeouts {
             connect: within,
-            endpoint_rest,
+            ejection,
             slow_start,
             upstream_idle,
             ..
@@ -147,7 +147,7 @@ impl Pools {
                 Err(error) => {
                     metrics.upstream_connect(outcome(&error));
                     let later = |after| timers.later(after);
-                    state.rest.begin(endpoint_rest, timers.now(), later);
+                    state.rest.begin(ejection, timers.now(), later);
                 }
             }
         });

@@ -207,8 +207,8 @@ async fn what_is_at_rest_is_forgotten_and_what_is_not_is_kept() {
     assert_eq!(scene.pools.known(), (1, 2), "a connection is kept");
     let begun = Instant::now();
     let later = |after: Duration| scene.timers.tick(begun + after + Duration::from_secs(1));
-    later(scene.settings.timeouts.endpoint_rest);
-    assert!(scene.settings.timeouts.upstream_idle > scene.settings.timeouts.endpoint_rest);
+    later(scene.settings.timeouts.ejection);
+    assert!(scene.settings.timeouts.upstream_idle > scene.settings.timeouts.ejection);
     scene.pools.sweep();
     assert_eq!(scene.pools.known(), (1, 2), "beside one that is kept");
     later(scene.settings.timeouts.upstream_idle);
@@ -249,7 +249,7 @@ async fn nobody_is_sent_to_an_endpoint_at_rest_before_it_is_back() {
                 }
                 at_rest.rest.is_on()
             };
-            let rest = scene.settings.timeouts.endpoint_rest;
+            let rest = scene.settings.timeouts.ejection;
             assert!(wait(rest).await);
             assert!(wait(rest * 2).await);
             let _b = TcpListener::bind(b).await.unwrap();
@@ -308,9 +308,7 @@ async fn a_host_that_fell_silent_takes_its_unused_connections_along_and_rests() 
     let _busy_there = a_listener.accept().await.unwrap();
     scene.pools.put(unused, &scene.settings);
     let state = Rc::clone(&busy.endpoint);
-    scene
-        .pools
-        .lost(&state, scene.settings.timeouts.endpoint_rest);
+    scene.pools.lost(&state, scene.settings.timeouts.ejection);
     // Whoever comes now goes elsewhere, and finds nothing here when there is nowhere else.
     for _ in 0..10 {
         assert_eq!(scene.lease(&upstream).await.address(), b);

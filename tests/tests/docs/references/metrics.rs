@@ -25,7 +25,6 @@ fn every_metric_is_listed() {
 #[test]
 fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
     let all = expositions();
-    let renamed = read("docs/reference/renamed.md");
     for file in [
         "docs/monitoring/alerts.yaml",
         "docs/monitoring/dashboard.json",
@@ -45,10 +44,6 @@ fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
                 None => format!("# TYPE {name} "),
             };
             assert!(all.contains(&declared), "{file}: no program has {name}");
-            assert!(
-                !renamed.contains(&format!("\n| `{name}` |")),
-                "{file}: {name} is an old name"
-            );
         }
     }
 }
@@ -66,16 +61,14 @@ pub(crate) fn expositions() -> String {
     .concat()
 }
 
-/// Old names have a table of their own, in `docs/reference/renamed.md`.
 fn table(title: &str, exposition: &str) -> String {
-    let renamed = read("docs/reference/renamed.md");
     let lines = |prefix| {
         let lines = exposition.lines();
         lines.filter_map(move |it| it.strip_prefix(prefix)?.split_once(' '))
     };
     let types: BTreeMap<_, _> = lines("# TYPE ").collect();
-    let rows = lines("# HELP ").filter(|(name, _)| !renamed.contains(&format!("\n| `{name}` |")));
-    let rows = rows.map(|(name, help)| format!("| `{name}` | {} | {help} |\n", types[name]));
+    let rows =
+        lines("# HELP ").map(|(name, help)| format!("| `{name}` | {} | {help} |\n", types[name]));
     let rows = String::from_iter(BTreeSet::from_iter(rows));
     assert!(!rows.is_empty(), "{title}");
     format!("\n## {title}\n\n| name | type | meaning |\n|---|---|---|\n{rows}")
@@ -118,8 +111,8 @@ fn broker() -> String {
 /// The command that writes these needs a cluster, so they are read from its source.
 fn provisioner() -> String {
     let source = read("provisioner/src/cli/certs.rs");
-    let (_, table) = source.split_once("const METRICS").unwrap();
-    let (table, _) = table.split_once("\n];").unwrap();
+    let (_, table) = source.split_once("const METRIC").unwrap();
+    let (table, _) = table.split_once("\n);").unwrap();
     let literals: Vec<&str> = table.split('"').skip(1).step_by(2).collect();
     let header = |it: &[&str]| format!("# HELP {0} {1}\n# TYPE {0} gauge\n", it[0], it[1]);
     literals.chunks(2).map(header).collect()

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{CommandSnapshot, Parser, UsageLine, usage_of};
-use crate::manual::read;
 
 /// An argument is recorded with the first of these that it accepts, so the values that fit the fewest types come first.
 const SAMPLES: [&str; 20] = [
@@ -37,7 +36,6 @@ pub(super) fn record_all(
     let scripts = ["gatehouse", "provisioner", "router", "nodeguard"]
         .map(completions)
         .concat();
-    let renamed = read("docs/reference/renamed.md");
     let mut commands = BTreeMap::new();
     for section in scripts.split("\n        &'").skip(1) {
         let command = section.split('\'').next().unwrap().replace(';', " ");
@@ -47,13 +45,8 @@ pub(super) fn record_all(
         let listed = section
             .lines()
             .filter_map(|line| line.trim().strip_prefix("cand ")?.split(' ').next());
-        // No output of a binary shows its hidden aliases.
-        let rows = renamed
-            .lines()
-            .filter(|row| row.ends_with(&format!("| `{command}` |")));
-        let aliases = rows.flat_map(|row| row.split('|').nth(1).unwrap().split('`'));
         let is_flag = |word: &&str| word.starts_with('-') && !["-h", "--help"].contains(word);
-        let mut flags = Vec::from_iter(listed.chain(aliases).filter(is_flag));
+        let mut flags = Vec::from_iter(listed.filter(is_flag));
         if !command.contains(' ') {
             // These end the parsing, as `-h` does.
             flags.retain(|flag| !["-V", "--version"].contains(flag));
