@@ -9,7 +9,7 @@ use reqwest::Certificate;
 /// Returns the certificates in a file, as PEM.
 pub(crate) fn read(file: &Path) -> Result<String> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    // PowerShell saves text as UTF-16. If the file is not text, the PEM parser names its format.
+    // If the file is not text, the PEM parser names its format.
     let text = config::document::decode(&bytes, file);
     let bundle = pem::authorities(text.as_deref().map_or(&bytes, str::as_bytes));
     Ok(bundle.with_context(|| file.display().to_string())?.to_pem())

@@ -12,7 +12,9 @@ pub(crate) fn line(question: &str) -> Result<String> {
     complain(&one_line(question));
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
-    Ok(answer.trim_start_matches('\u{feff}').trim().to_owned())
+    Ok(config::document::decode_lossy(answer.as_bytes())
+        .trim()
+        .to_owned())
 }
 
 pub(crate) fn password() -> Result<String> {

@@ -165,7 +165,7 @@ impl Node {
     }
 }
 
-/// The text of a file's bytes: UTF-8, or UTF-16 with a byte order mark, as Windows' own tools save it.
+/// The text of a file's bytes: UTF-8, or UTF-16 with a byte order mark, as Windows' own tools save it. The text has no mark.
 ///
 /// # Errors
 /// If the file is longer than [`MAX_BYTES`] or is neither.
@@ -181,35 +181,25 @@ pub fn text_of<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, ConfigE
 /// # Errors
 /// If the bytes are neither UTF-8 nor UTF-16 with a byte order mark.
 pub fn decode<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, ConfigErrors> {
-    let unit: Option<fn([u8; 2]) -> u16> = match bytes {
-        [0xFF, 0xFE, ..] => Some(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    };
-    if let Some(unit) = unit {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>());
-        return match text {
-            Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
-            _ => Err(ConfigErrors::whole_file(
-                file,
-                InvalidValue::new("has a UTF-16 byte order mark but is not valid UTF-16")
-                    .help("save the file with UTF-8 encoding"),
-            )),
-        };
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if !is_malformed {
+        return Ok(text);
     }
-    let text = std::str::from_utf8(bytes).map_err(|error| {
-        let line = 1 + bytes[..error.valid_up_to()]
-            .iter()
-            .filter(|&&byte| byte == b'\n')
-            .count();
-        ConfigErrors::whole_file(
-            file,
-            InvalidValue::new(format!("is not UTF-8 (line {line})"))
-                .help("save the file with UTF-8 encoding"),
-        )
-    })?;
-    Ok(Cow::Borrowed(text))
+    let valid = text
+        .chars()
+        .take_while(|it| *it != char::REPLACEMENT_CHARACTER);
+    let line = 1 + valid.filter(|it| *it == '\n').count();
+    Err(ConfigErrors::whole_file(
+        file,
+        InvalidValue::new(format!("is not {} (line {line})", encoding.name()))
+            .help("save the file with UTF-8 encoding"),
+    ))
+}
+
+/// Like [`decode`], for a text in which only ASCII matters. Invalid bytes become U+FFFD.
+#[must_use]
+pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    encoding_rs::UTF_8.decode(bytes).0
 }
 
 fn too_long(bytes: usize) -> InvalidValue {

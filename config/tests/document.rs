@@ -329,7 +329,7 @@ fn text_as_windows_saves_it() {
         format!("\u{FEFF}{text}").into_bytes(),
     ] {
         let read = text_of(&bytes, file).unwrap();
-        assert_eq!(read.trim_start_matches('\u{FEFF}'), text);
+        assert_eq!(read, text);
         assert_eq!(parse(&read).root, parse(text).root);
         let cut = text_of(&bytes[..bytes.len() - 1], file);
         assert!(cut.is_err() || bytes[0] == 0xEF);

@@ -216,14 +216,8 @@ fn http1(mut config: ClientConfig) -> ClientConfig {
 /// The Authorization field of the token in a file that is for its owner alone.
 fn bearer(file: &Path) -> Result<HeaderValue, ClientError> {
     let text = read_owners(file, MAX_TOKEN).map_err(|problem| wrong(file, problem))?;
-    let token = match text.contains(&0) {
-        true => {
-            return Err(wrong(file, "is UTF-16 or not text: save it as UTF-8"));
-        }
-        false => String::from_utf8_lossy(&text),
-    };
-    // Notepad and Windows PowerShell put a byte order mark before UTF-8.
-    let token = token.trim_start_matches('\u{feff}').trim();
+    let text = config::document::decode_lossy(&text);
+    let token = text.trim();
     BearerToken::parse(token).map_err(|error| wrong(file, error))?;
     // As it was handed out: an older registry knows no other text of it.
     let mut value = HeaderValue::try_from(format!("Bearer {token}"))
@@ -273,6 +267,11 @@ mod tests {
             assert_eq!(value, format!("Bearer {token}"));
             assert_eq!(format!("{value:?}"), "Sensitive");
         }
+        let utf16 = format!("\u{feff}{token}\r\n");
+        let utf16 = Vec::from_iter(utf16.encode_utf16().flat_map(u16::to_le_bytes));
+        let saved = file(folder.path(), "", 0o600);
+        fs::write(&saved, utf16).unwrap();
+        assert_eq!(bearer(&saved).unwrap(), format!("Bearer {token}"));
         let old = token.replace("gatehouse_", "ghr_");
         let value = bearer(&file(folder.path(), &old, 0o600)).unwrap();
         assert_eq!(value, format!("Bearer {old}"));

@@ -178,7 +178,6 @@ pub(crate) fn recipients_of(identity: &Path) -> Result<Vec<Box<dyn Recipient + S
 
 fn identity_file(identity: &Path) -> Result<IdentityFile<NoCallbacks>> {
     let text = read_as(identity, |text, _| Ok(Zeroizing::new(text.to_owned())))?;
-    let text = text.trim_start_matches('\u{feff}');
     if let Some(index) = text.lines().position(|it| it.starts_with(CLASSIC_KEY)) {
         bail!(
             "{}:{}: classic (X25519) age keys are not supported: use the post-quantum key that \

@@ -272,7 +272,7 @@ pub(crate) fn credentials(s3: &S3) -> Result<Vec<(&'static str, String)>> {
 }
 
 fn parse_credentials(text: &str) -> Option<Vec<(&'static str, String)>> {
-    let lines = || text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = || text.lines().map(str::trim);
     let start = lines()
         .position(|it| it == "[default]")
         .map_or(0, |it| it + 1);
@@ -349,9 +349,7 @@ mod tests {
     fn only_the_default_profile_is_used() {
         let other = "[other]\naws_access_key_id = x\naws_secret_access_key = y\n";
         for text in [
-            &format!(
-                "\u{feff}{other}[default]\r\naws_secret_access_key = b=\r\naws_access_key_id=a"
-            ),
+            &format!("{other}[default]\r\naws_secret_access_key = b=\r\naws_access_key_id=a"),
             "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='b='",
         ] {
             assert_eq!(

@@ -58,7 +58,6 @@ impl Lock {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let text = text.trim_start_matches('\u{feff}');
         let format = serde_json::from_str::<serde_json::Value>(text)
             .map_err(|it| it.to_string())?["format"]
             .take();

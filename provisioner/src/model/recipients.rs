@@ -17,7 +17,9 @@ pub(crate) fn read(file: &Path) -> Result<String> {
 /// Parses at least one public key, one per line. `name` is the source that errors name.
 pub(crate) fn parse(text: &str, name: &str) -> Result<Vec<Box<dyn Recipient + Send>>> {
     let mut found: Vec<Box<dyn Recipient + Send>> = Vec::new();
-    for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1_usize..) {
+    // A library's caller, or a master's copy, may pass a file's text as it was saved.
+    let text = config::document::decode_lossy(text.as_bytes());
+    for (line, number) in text.lines().zip(1_usize..) {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;

@@ -20,8 +20,7 @@ impl YamlMapping {
         // kubectl adds no line feed to a block scalar at the end of a file.
         let options = options! { block_scalar_eof_without_line_feed: true };
         let mut builder = TreeBuilder::default();
-        for event in Parser::new_from_str_with_options(text.trim_start_matches('\u{feff}'), options)
-        {
+        for event in Parser::new_from_str_with_options(text, options) {
             let (event, span) = event.map_err(|error| {
                 anyhow!(
                     "line {} is not valid YAML: {}",

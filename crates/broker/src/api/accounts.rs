@@ -128,7 +128,7 @@ pub(super) fn read_secret(file: &Path) -> Result<Zeroizing<String>> {
     let bytes = daemon::files::read_owners(file, MAX_PASSWORD_FILE);
     let bytes = Zeroizing::new(bytes.map_err(|problem| problem.of(file))?);
     let text = config::document::text_of(&bytes, file)?;
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned().into())
+    Ok(text.trim().to_owned().into())
 }
 
 fn read_password(file: &Path) -> Result<Digest> {

@@ -38,7 +38,7 @@ impl Key {
         let bytes = daemon::files::read_owners(file, MAX_KEY_FILE);
         let bytes = Zeroizing::new(bytes.map_err(|problem| problem.of(file))?);
         let text = config::document::text_of(&bytes, file)?;
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let lines = text.lines().map(str::trim);
         let is_key = |it: &&str| !it.is_empty() && !it.starts_with('#');
         let keys: Vec<&str> = lines.clone().filter(is_key).collect();
         let active = lines.take_while(|it| *it != RETIRED).filter(is_key).count();

@@ -28,8 +28,7 @@ pub fn read_deny_list(sources: &DenySources) -> Result<DenyList, ConfigErrors> {
 fn read_ranges(file: &Path) -> Result<Vec<IpRange>, ConfigErrors> {
     let bytes = read_bounded(file, DenyList::MAX_FILE_BYTES)?;
     // Addresses are ASCII, so a comment may be in any encoding.
-    let text = document::decode(&bytes, file).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
-    DenyList::parse_file(&text, file)
+    DenyList::parse_file(&document::decode_lossy(&bytes), file)
 }
 
 #[cfg(test)]

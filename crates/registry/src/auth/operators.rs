@@ -50,7 +50,6 @@ impl OperatorTokens {
     pub fn parse(text: &str, file: &Path) -> Result<Self, ConfigErrors> {
         let mut tokens = HashMap::new();
         let mut faults = Vec::new();
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         for (at, line) in text.lines().enumerate() {
             let mut fault = |column: usize, field: &str, reason: InvalidValue| {
                 let line = at + 1;

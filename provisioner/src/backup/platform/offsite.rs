@@ -73,11 +73,7 @@ pub(crate) fn check(config: &OffsiteBackups) -> Result<()> {
 }
 
 fn password(file: &Path) -> Result<Zeroizing<String>> {
-    let password = read_as(file, |text, _| {
-        Ok(Zeroizing::new(
-            text.trim_start_matches('\u{feff}').trim().to_owned(),
-        ))
-    })?;
+    let password = read_as(file, |text, _| Ok(Zeroizing::new(text.trim().to_owned())))?;
     ensure!(
         password.chars().count() >= MIN_PASSWORD_CHARS && !password.contains('\n'),
         "{}: the password must be one line of at least {MIN_PASSWORD_CHARS} characters: generate one with `openssl rand -hex 24`",

@@ -2,7 +2,7 @@
 
 /// The SPDX expression: the file's only line, behind `SPDX-License-Identifier:`, or known by the licence's own words.
 pub(super) fn spdx(text: &str) -> Option<String> {
-    let text = text.trim_start_matches('\u{feff}').trim();
+    let text = text.trim();
     if !text.contains('\n') && is_expression(text) {
         return Some(text.to_owned());
     }

@@ -67,10 +67,7 @@ pub(super) fn write(items: &[Item]) -> serde_json::Result<String> {
 /// The items of a manifest, by name. All that is wrong with them is told at once.
 pub(super) fn read(bytes: &[u8]) -> Result<Vec<Item>, String> {
     let of_json = |error: serde_json::Error| format!("{MANIFEST}: {error}");
-    let text = std::str::from_utf8(bytes)
-        .map_err(|_| format!("{MANIFEST} is not UTF-8: save it with that encoding"))?;
-    // Editors of some systems begin a file with a byte-order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = &config::document::decode(bytes, MANIFEST.as_ref()).map_err(|it| it.to_string())?;
     let Format { format } = serde_json::from_str(text).map_err(of_json)?;
     if format != FORMAT {
         return Err(format!(

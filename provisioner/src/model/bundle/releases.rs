@@ -225,7 +225,7 @@ fn licence_in(folder: &Path) -> Result<Option<String>, CreateError> {
             File::open(&path)
                 .and_then(|file| file.take(LONGEST_LICENCE).read_to_end(&mut text))
                 .map_err(|error| io_error(&path, error))?;
-            if let Some(found) = licence::spdx(&String::from_utf8_lossy(&text)) {
+            if let Some(found) = licence::spdx(&config::document::decode_lossy(&text)) {
                 return Ok(Some(found));
             }
         }

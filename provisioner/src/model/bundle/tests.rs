@@ -360,7 +360,11 @@ fn what_is_no_manifest_is_refused_and_says_where() {
     let good = manifest_of(&item("etcd"));
     let with_mark = format!("\u{feff}{}", good.replace('\n', "\r\n"));
     assert_eq!(manifest::read(with_mark.as_bytes()).unwrap().len(), 1);
-    let utf16: Vec<u8> = good.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = with_mark
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
+    assert_eq!(manifest::read(&utf16).unwrap().len(), 1);
     for (text, expected) in [
         (b"format: 1".to_vec(), "expected"),
         (
@@ -376,7 +380,7 @@ fn what_is_no_manifest_is_refused_and_says_where() {
                 .into_bytes(),
             "has format 2",
         ),
-        ([b"\xff\xfe".to_vec(), utf16].concat(), "is not UTF-8"),
+        (b"{\xe4}".to_vec(), "is not UTF-8"),
     ] {
         let error = manifest::read(&text).unwrap_err();
         assert!(error.contains(expected), "{expected}: {error}");

@@ -311,10 +311,8 @@ fn read_upload(
     files: &mut BTreeMap<String, String>,
 ) -> Result<()> {
     if !from.is_dir() {
-        // Windows' line ends and byte-order mark would break a script or an SSH key.
-        let text = read_as(from, |text, _| {
-            Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
-        })?;
+        // Windows' line ends would break a script or an SSH key.
+        let text = read_as(from, |text, _| Ok(text.replace("\r\n", "\n")))?;
         files.insert(to.to_owned(), text);
     } else if depth < MAX_DEPTH {
         for entry in fs::read_dir(from).with_context(|| from.display().to_string())? {
