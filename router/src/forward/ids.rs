@@ -52,7 +52,7 @@ impl Ids {
         let request_id = received(REQUEST_ID).filter(|it| is_request_id(it));
         let parent = received(TRACEPARENT).and_then(traceparent);
         let [trace @ .., a, b, c, d] = random();
-        let (trace_id, parent_id) = (hex(&trace[..16]), hex(&trace[16..]));
+        let (trace_id, parent_id) = (hex::encode(&trace[..16]), hex::encode(&trace[16..]));
         let is_sampled = u32::from_le_bytes([a, b, c, d]) % 100 < settings.sample_percent.into();
         let new_trace = || format!("00-{trace_id}-{parent_id}-0{}", u8::from(is_sampled));
         Some(Self {
@@ -101,15 +101,6 @@ fn traceparent(text: &str) -> Option<String> {
         || is_zero(trace_id)
         || is_zero(parent_id);
     (!is_invalid).then(|| format!("00-{trace_id}-{parent_id}-{flags}"))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 #[cfg(test)]

@@ -91,8 +91,7 @@ impl Key {
         self.all.lines().map(move |key| {
             let secret = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
             let tag = hmac::sign(&secret, text.as_bytes());
-            let digits = tag.as_ref().iter().map(|byte| format!("{byte:02x}"));
-            Zeroizing::new(digits.collect())
+            Zeroizing::new(hex::encode(tag))
         })
     }
 

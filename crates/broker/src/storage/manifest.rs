@@ -5,12 +5,11 @@
 //! A manifest that omits a file of an earlier one is therefore the record of a deliberate deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, BufReader, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use aws_lc_rs::digest::{self, Digest, SHA256};
+use aws_lc_rs::digest::{self, SHA256};
 use daemon::files::Replacement;
 use deletion::{DeletionWatch, Extent};
 use serde::de::IgnoredAny;
@@ -340,7 +339,7 @@ pub(crate) fn verified(file: &Path, sha256: &str) -> Option<Version> {
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    hex(&digest::digest(&SHA256, bytes))
+    hex::encode(digest::digest(&SHA256, bytes))
 }
 
 fn has_checksum(file: &Path, sha256: &str) -> bool {
@@ -354,19 +353,10 @@ fn checksum(file: &Path) -> io::Result<(Version, String)> {
     let mut buffer = vec![0; version.bytes.clamp(1, 1 << 18) as usize];
     loop {
         match file.read(&mut buffer)? {
-            0 => return Ok((version, hex(&context.finish()))),
+            0 => return Ok((version, hex::encode(context.finish()))),
             count => context.update(&buffer[..count]),
         }
     }
-}
-
-fn hex(digest: &Digest) -> String {
-    let mut text = String::with_capacity(64);
-    for byte in digest.as_ref() {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 /// What can be said of a file without its checksum: a record is JSON, and only a marker is empty.

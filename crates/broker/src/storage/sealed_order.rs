@@ -47,8 +47,7 @@ pub fn claimed_time(sealed: &str) -> Option<Millis> {
 /// The name under which an operator confirms exactly this text.
 pub(crate) fn id(sealed: &str) -> String {
     let digest = digest(&SHA256, sealed.trim_end().as_bytes());
-    let bytes = digest.as_ref()[..10].iter();
-    bytes.map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest.as_ref()[..10])
 }
 
 pub(crate) fn seal(key: &Key, cluster: &Cluster, secrets_serial: u64, now: Millis) -> String {

@@ -64,10 +64,5 @@ impl User {
 
 fn id_of(entry: &KeyValue) -> String {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, entry.key.as_bytes());
-    digest
-        .as_ref()
-        .iter()
-        .take(ID_BYTES)
-        .map(|it| format!("{it:02x}"))
-        .collect()
+    hex::encode(&digest.as_ref()[..ID_BYTES])
 }

@@ -25,9 +25,8 @@ impl Token {
     /// `identity` is the same for all sessions of one user.
     pub(super) fn generate(identity: &str) -> Self {
         let digest = digest(&SHA256, identity.as_bytes());
-        let bytes = digest.as_ref().iter().take(USER_CHARS / 2);
         Self {
-            user: bytes.map(|it| format!("{it:02x}")).collect(),
+            user: hex::encode(&digest.as_ref()[..USER_CHARS / 2]),
             secret: random::name("", SECRET_CHARS),
         }
     }
