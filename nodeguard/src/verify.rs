@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
-use std::thread;
 use std::time::Duration;
 
 use config::guard::Protocol;
@@ -77,19 +76,9 @@ pub fn verify(policy: &Policy, awake: u16) -> Vec<Trial> {
         .iter()
         .flat_map(|(name, node)| ports(policy, name, node, awake))
         .collect();
-    let mut tried = Vec::new();
-    for some in questions.chunks(AT_ONCE) {
-        thread::scope(|scope| {
-            let ask = |it: &(String, IpAddr, u16, String)| (source(it.1), knock(it.1, it.2));
-            let begun = some.iter().map(|it| scope.spawn(move || ask(it)));
-            let begun: Vec<_> = begun.collect();
-            // A thread that only connects does not panic.
-            let ended = begun
-                .into_iter()
-                .map(|it| it.join().unwrap_or((None, Found::NoWay)));
-            tried.extend(ended);
-        });
-    }
+    let tried = daemon::parallel::map(&questions, AT_ONCE, |(_, address, port, _)| {
+        (source(*address), knock(*address, *port))
+    });
     let answers = questions.iter().zip(&tried);
     let awake: BTreeSet<IpAddr> = answers
         .clone()

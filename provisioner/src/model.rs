@@ -5,7 +5,6 @@
 
 pub(crate) mod catalog;
 pub(crate) mod input;
-pub(crate) mod parallel;
 pub(crate) mod target;
 pub(crate) mod untrusted;
 

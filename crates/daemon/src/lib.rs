@@ -11,6 +11,7 @@ pub mod files;
 pub mod logging;
 pub mod notify;
 pub mod page;
+pub mod parallel;
 pub mod probe;
 pub mod process;
 pub mod prometheus;

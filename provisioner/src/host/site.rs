@@ -27,9 +27,9 @@ use crate::host::remote::{Connection, Failure, Trouble};
 use crate::host::wait;
 use crate::model::bundle::Bundle;
 use crate::model::error::Error;
-pub(crate) use crate::model::parallel::all;
 use crate::model::plan::Step;
 use crate::model::untrusted;
+pub(crate) use daemon::parallel::all;
 
 /// How long a command on a host may take.
 const COMMAND_SECONDS: u64 = 180;

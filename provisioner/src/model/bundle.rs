@@ -192,7 +192,7 @@ impl Bundle {
         let wanted = Vec::from_iter(self.items.iter().filter(|it| are_wanted(it)));
         let sums = wanted
             .chunks(MAX_THREADS)
-            .flat_map(|items| super::parallel::all(items, |it| sha256(it)));
+            .flat_map(|items| daemon::parallel::all(items, |it| sha256(it)));
         for (item, sum) in wanted.iter().zip(sums) {
             let reason = match sum {
                 Ok(found) if found == item.sha256 => continue,

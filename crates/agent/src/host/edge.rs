@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, process, thread};
+use std::{fs, process};
 
 use anyhow::{Context as _, Result, ensure};
 use registry_client::named::connect;
@@ -141,15 +141,8 @@ fn authorize(user: &str, key: &str) -> Result<()> {
 
 /// The results of a check of each item.
 fn lines<T: Sync>(items: &[T], check: impl Fn(&T) -> Option<String> + Sync) -> String {
-    let run = |items: &[T]| String::from_iter(items.iter().filter_map(&check).map(|it| it + "\n"));
-    thread::scope(|scope| {
-        let shares = items.chunks(items.len().div_ceil(PARALLEL_CHECKS).max(1));
-        let threads = Vec::from_iter(shares.map(|it| scope.spawn(|| run(it))));
-        threads
-            .into_iter()
-            .flat_map(thread::ScopedJoinHandle::join)
-            .collect()
-    })
+    let results = daemon::parallel::map(items, PARALLEL_CHECKS, check);
+    String::from_iter(results.into_iter().flatten().map(|it| it + "\n"))
 }
 
 /// Runs a script in `sh`, whatever the user's shell is.

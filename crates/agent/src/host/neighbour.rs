@@ -38,7 +38,7 @@ pub(super) fn knock(targets: &[SocketAddr]) -> Result<Vec<SocketAddr>> {
         on_thread(scope, move || {
             setns(&namespace, CloneFlags::CLONE_NEWNET)?;
             ip(&format!("route add default via {GATEWAY}"))?;
-            let responded = targets.chunks(MAX_THREADS).flat_map(responding).collect();
+            let responded = responding(targets);
             // Silence proves nothing on a link that does not work.
             ensure!(
                 ip(&format!("neighbour show {GATEWAY}"))?.contains("lladdr"),
@@ -64,20 +64,11 @@ fn on_thread<'a, T: Send + 'a>(
 }
 
 fn responding(targets: &[SocketAddr]) -> Vec<SocketAddr> {
-    let responds = |target| {
+    let responded = daemon::parallel::map(targets, MAX_THREADS, |target| {
         TcpStream::connect_timeout(target, TIMEOUT)
             .err()
             .is_none_or(|it| it.kind() == ErrorKind::ConnectionRefused)
-    };
-    thread::scope(|scope| {
-        let threads = Vec::from_iter(
-            targets
-                .iter()
-                .map(|it| (*it, scope.spawn(move || responds(it)))),
-        );
-        threads
-            .into_iter()
-            .filter_map(|(target, it)| it.join().unwrap_or(true).then_some(target))
-            .collect()
-    })
+            .then_some(*target)
+    });
+    responded.into_iter().flatten().collect()
 }

@@ -1,11 +1,9 @@
 //! The real [`Backend`]: the store, the provider's command, the driver and the backup directory.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use std::{io, iter, thread};
+use std::{io, thread};
 
 use config::broker::Window;
 use config::cluster::Ssh;
@@ -483,20 +481,8 @@ impl Claim<'_> {
 
 /// Makes `count` calls, at most [`MAX_PARALLEL_CALLS`] at a time, and returns their results in order.
 fn in_parallel<T: Send>(count: usize, call: &(dyn Fn(usize) -> T + Sync)) -> Vec<T> {
-    let next = AtomicUsize::new(0);
-    let work = || {
-        let indexes = iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        let indexes = indexes.take_while(|index| *index < count);
-        Vec::from_iter(indexes.map(|index| (index, call(index))))
-    };
-    let results: BTreeMap<usize, T> = thread::scope(|scope| {
-        let threads = Vec::from_iter((0..count.min(MAX_PARALLEL_CALLS)).map(|_| scope.spawn(work)));
-        let joined = threads.into_iter().map(|thread| thread.join());
-        joined
-            .flat_map(|results| results.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect()
-    });
-    results.into_values().collect()
+    let indexes = Vec::from_iter(0..count);
+    daemon::parallel::map(&indexes, MAX_PARALLEL_CALLS, |index| call(*index))
 }
 
 fn is_complete(report: &BackupReport) -> bool {

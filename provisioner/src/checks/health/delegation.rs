@@ -8,12 +8,12 @@ use config::net::HostName;
 use config::platform::PlatformSpec;
 use config::ports;
 use config::router::{CaaProperty, ZoneRouter, is_in_zone};
+use daemon::parallel::all;
 use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use serde::Serialize;
 
 use crate::host::dns;
-use crate::model::parallel::all;
 use crate::model::untrusted;
 
 /// The result of the check. It serializes to `dns` in the output of `provisioner platform status --json`.

@@ -47,29 +47,14 @@ pub(super) fn load_pairs(
     foundation: &Foundation,
     previous: Option<&CertificateStore>,
 ) -> Vec<LoadResult> {
-    let load_all = |pairs: &[PairFiles]| -> Vec<LoadResult> {
-        pairs
-            .iter()
-            .map(|pair| load_pair(pair, foundation, previous))
-            .collect()
-    };
+    let load = |pair: &PairFiles| load_pair(pair, foundation, previous);
     let threads = thread::available_parallelism()
         .map_or(1, usize::from)
         .min(pairs.len().div_ceil(PAIRS_PER_THREAD));
     if threads < 2 {
-        return load_all(pairs);
+        return pairs.iter().map(load).collect();
     }
-    let load_all = &load_all;
-    thread::scope(|scope| {
-        let workers: Vec<_> = pairs
-            .chunks(pairs.len().div_ceil(threads))
-            .map(|chunk| scope.spawn(move || load_all(chunk)))
-            .collect();
-        workers
-            .into_iter()
-            .flat_map(|worker| worker.join().expect("loading a pair does not panic"))
-            .collect()
-    })
+    daemon::parallel::map(pairs, threads, load)
 }
 
 fn load_pair(
