@@ -18,6 +18,7 @@ pub mod prometheus;
 pub mod script;
 pub mod status_page;
 pub mod timestamp;
+pub mod token_bucket;
 pub mod watch;
 
 pub use terminal::{cli, colour, output, table};

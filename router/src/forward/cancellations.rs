@@ -2,14 +2,16 @@
 
 use std::cell::Cell;
 
+use daemon::token_bucket::{Refill, TokenBucket};
+
 /// Cancellations that may arrive at once, as when a map is scrolled while its line stalls.
 pub(super) const BURST: u64 = 1000;
-/// Milliseconds after which one is forgiven.
-const INTERVAL: u64 = 5;
+/// One is forgiven every five milliseconds.
+const REFILL: Refill = Refill::new(5, BURST);
 
-/// One connection's token bucket, as the time at which it is full again.
+/// One connection's token bucket.
 #[derive(Default)]
-pub(super) struct Cancellations(Cell<u64>);
+pub(super) struct Cancellations(Cell<TokenBucket>);
 
 /// What is to be done with the connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,11 +25,11 @@ pub(super) enum Sanction {
 impl Cancellations {
     /// `now` is in milliseconds.
     pub(super) fn count(&self, now: u64) {
-        self.0.update(|full| full.max(now) + INTERVAL);
+        self.0.update(|bucket| bucket.taken(REFILL, now));
     }
 
     pub(super) fn sanction(&self, now: u64) -> Option<Sanction> {
-        match self.0.get().saturating_sub(now) / (BURST * INTERVAL) {
+        match self.0.get().until_full(now) / REFILL.capacity {
             0 => None,
             1 => Some(Sanction::Drain),
             _ => Some(Sanction::Close),

@@ -1,7 +1,5 @@
 //! `X-Request-Id` and W3C `traceparent` (<https://www.w3.org/TR/trace-context/>).
 
-use std::fmt::Write as _;
-
 use config::router::Tracing;
 
 const REQUEST_ID: &str = "x-request-id";

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use config::net::IpRange;
 use config::route::{HostMatch, RouteOptions};
+use daemon::token_bucket::{Refill, TokenBucket};
 use hashbrown::HashMap;
 
 const SECOND: u64 = 1_000_000_000;
@@ -56,8 +57,7 @@ struct Table {
 struct Shard {
     /// Never evicted: it has at most one entry per request in flight.
     open: HashMap<u64, u64>,
-    /// Each client's token bucket, as the time at which it is full again.
-    rates: HashMap<u64, u64>,
+    rates: HashMap<u64, TokenBucket>,
     /// The size at which `rates` is pruned next.
     prune_at: usize,
 }
@@ -92,13 +92,12 @@ impl Clients {
         let mut delay = Duration::ZERO;
         if let Some(rate) = rate {
             let burst = options.client_request_burst.unwrap_or(default_burst(rate));
-            let (full_at, interval) = (shard.rate(key, now), SECOND / rate);
-            let next = now.max(*full_at) + interval;
-            delay = Duration::from_nanos(next.saturating_sub(now + burst * interval));
+            let (bucket, refill) = (shard.rate(key, now), Refill::new(SECOND / rate, burst));
+            delay = Duration::from_nanos(bucket.delay(refill, now));
             if delay >= MAX_DELAY {
                 return Err(ClientLimit::Rate);
             }
-            *full_at = next;
+            *bucket = bucket.taken(refill, now);
         }
         let permit = connections.map(|_| {
             *shard.open.entry(key).or_default() += 1;
@@ -123,7 +122,7 @@ impl Table {
 }
 
 impl Shard {
-    fn rate(&mut self, key: u64, now: u64) -> &mut u64 {
+    fn rate(&mut self, key: u64, now: u64) -> &mut TokenBucket {
         if self.rates.len() >= self.prune_at && !self.rates.contains_key(&key) {
             self.prune(now);
         }
@@ -133,15 +132,15 @@ impl Shard {
     /// Drops the buckets that have refilled. If that frees too little, the fuller half goes too: a flood of new
     /// addresses then neither locks out new clients nor resets the busiest ones.
     fn prune(&mut self, now: u64) {
-        self.rates.retain(|_, full_at| *full_at > now);
+        self.rates.retain(|_, bucket| bucket.until_full(now) > 0);
         if self.rates.len() > SHARD_CLIENTS * 3 / 4 {
             let mut order: Vec<_> = self
                 .rates
                 .iter()
-                .map(|(key, full_at)| (*full_at, *key))
+                .map(|(key, bucket)| (*bucket, *key))
                 .collect();
             let median = *order.select_nth_unstable(self.rates.len() / 2).1;
-            self.rates.retain(|key, full_at| (*full_at, *key) > median);
+            self.rates.retain(|key, bucket| (*bucket, *key) > median);
         }
         self.prune_at = (2 * self.rates.len()).clamp(SMALL, SHARD_CLIENTS);
         self.rates.shrink_to(self.prune_at);

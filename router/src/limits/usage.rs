@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
+use daemon::token_bucket::{Refill, TokenBucket};
+
 const SECOND: u64 = 1_000_000_000;
 
 /// The counters of one tenant or one upstream, shared by all workers.
@@ -37,18 +39,14 @@ impl Slots {
     }
 }
 
-/// A token bucket that holds one second of requests, stored as the time at which it is full again
-/// (the generic cell rate algorithm).
+/// A token bucket that holds one second of requests, and that all workers share.
 #[derive(Debug, Default)]
 pub(crate) struct Rate(AtomicU64);
 
 impl Rate {
     /// Takes a token if there is one at `now`, in nanoseconds of a monotonic clock.
     pub(crate) fn take(&self, per_second: u32, now: u64) -> bool {
-        let next = |full: u64| {
-            let full = full.max(now) + interval(per_second);
-            (full <= now + SECOND).then_some(full)
-        };
+        let next = |full| Some(TokenBucket(full).try_taken(refill(per_second), now)?.0);
         self.0.try_update(Relaxed, Relaxed, next).is_ok()
     }
 
@@ -64,12 +62,15 @@ impl Rate {
 
     /// Returns the token of a request that another limit rejected.
     pub(crate) fn refund(&self, per_second: u32) {
-        self.0.fetch_sub(interval(per_second), Relaxed);
+        self.0.fetch_sub(refill(per_second).interval, Relaxed);
     }
 }
 
-fn interval(per_second: u32) -> u64 {
-    SECOND / u64::from(per_second.max(1))
+fn refill(per_second: u32) -> Refill {
+    Refill {
+        interval: SECOND / u64::from(per_second.max(1)),
+        capacity: SECOND,
+    }
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ impl Accounting {
         let response = handler.await;
         in_flight.unlogged = None;
         if demand.is_change && response.status().is_client_error() {
-            self.shares().refund_change(demand, Instant::now());
+            self.shares().refund_change(demand);
         }
         Ok(response)
     }

@@ -6,20 +6,15 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-const REQUESTS: Rate = Rate {
-    interval: Duration::from_millis(10),
-    burst: 1000,
-};
+use daemon::token_bucket::{Refill, TokenBucket};
+
+/// The buckets count nanoseconds.
+const MILLISECOND: u64 = 1_000_000;
+const REQUESTS: Refill = Refill::new(10 * MILLISECOND, 1000);
 /// Every change is an entry in the audit log, so this rate bounds the log's size. It lets 1,000 users keep their tokens fresh.
-const CHANGES: Rate = Rate {
-    interval: Duration::from_millis(500),
-    burst: 2000,
-};
+const CHANGES: Refill = Refill::new(500 * MILLISECOND, 2000);
 /// A quarter of that, so that a script in a loop locks out no colleague, and can be revoked.
-const USER_CHANGES: Rate = Rate {
-    interval: Duration::from_secs(2),
-    burst: 500,
-};
+const USER_CHANGES: Refill = Refill::new(2000 * MILLISECOND, 500);
 /// Only clients that disconnect while they wait can push their turn further away.
 const MAX_DELAY: Duration = Duration::from_secs(1);
 const MAX_IN_FLIGHT: usize = 32;
@@ -37,6 +32,8 @@ pub(crate) struct ApiShares {
     accounts: HashMap<String, AccountUse>,
     users: HashMap<String, UserUse>,
     in_flight: usize,
+    /// The time of the first request, from which the buckets count.
+    origin: Option<Instant>,
 }
 
 /// An authenticated request.
@@ -59,33 +56,25 @@ pub(crate) enum Excess {
     InFlight,
 }
 
-#[derive(Clone, Copy)]
-struct Rate {
-    /// The time in which one token is added.
-    interval: Duration,
-    burst: u32,
-}
-
-/// A token bucket, as the time at which it is full again.
-#[derive(Clone, Copy)]
-struct Bucket(Instant);
-
+#[derive(Default)]
 struct AccountUse {
-    requests: Bucket,
-    changes: Bucket,
+    requests: TokenBucket,
+    changes: TokenBucket,
     in_flight: usize,
 }
 
+#[derive(Default)]
 struct UserUse {
-    changes: Bucket,
+    changes: TokenBucket,
     in_flight: usize,
 }
 
 impl ApiShares {
     /// Counts a request as in flight until the caller calls [`finish`](Self::finish), and returns how long it has to wait.
     pub(crate) fn admit(&mut self, demand: Demand<'_>, now: Instant) -> Result<Duration, Excess> {
+        let now = self.clock(now);
         let free = CONNECTIONS_PER_SOURCE.saturating_sub(self.in_flight);
-        let (account, user) = self.of(demand, now);
+        let (account, user) = self.of(demand);
         if account.in_flight >= free.clamp(1, MAX_IN_FLIGHT * demand.factor() as usize)
             || user
                 .as_ref()
@@ -93,11 +82,12 @@ impl ApiShares {
         {
             return Err(Excess::InFlight);
         }
-        let (requests, delay) = account.requests.taken(REQUESTS, demand.factor(), now);
+        let refill = demand.scaled(REQUESTS);
+        let delay = Duration::from_nanos(account.requests.delay(refill, now));
         if delay > MAX_DELAY {
             return Err(Excess::Requests);
         }
-        account.requests = requests;
+        account.requests = account.requests.taken(refill, now);
         account.in_flight += 1;
         if let Some(user) = user {
             user.in_flight += 1;
@@ -108,53 +98,49 @@ impl ApiShares {
 
     /// Charges an admitted request that goes into the audit log.
     pub(crate) fn admit_change(&mut self, demand: Demand<'_>, now: Instant) -> Result<(), Excess> {
-        let (account, user) = self.of(demand, now);
-        let changes = account.changes.taken_now(CHANGES, demand.factor(), now)?;
+        let now = self.clock(now);
+        let taken =
+            |bucket: TokenBucket, refill| bucket.try_taken(refill, now).ok_or(Excess::Changes);
+        let (account, user) = self.of(demand);
+        let changes = taken(account.changes, demand.scaled(CHANGES))?;
         if let Some(user) = user {
-            user.changes = user.changes.taken_now(USER_CHANGES, 1, now)?;
+            user.changes = taken(user.changes, USER_CHANGES)?;
         }
         account.changes = changes;
         Ok(())
     }
 
     /// Returns the account's charge for a change that was refused. Its user's stays.
-    pub(crate) fn refund_change(&mut self, demand: Demand<'_>, now: Instant) {
-        let Bucket(full_at) = &mut self.of(demand, now).0.changes;
-        *full_at = full_at
-            .checked_sub(CHANGES.interval / demand.factor())
-            .unwrap_or(now);
+    pub(crate) fn refund_change(&mut self, demand: Demand<'_>) {
+        let (account, _) = self.of(demand);
+        account.changes = account.changes.refunded(demand.scaled(CHANGES));
     }
 
     pub(crate) fn finish(&mut self, demand: Demand<'_>, now: Instant) {
-        let (account, user) = self.of(demand, now);
+        let (account, user) = self.of(demand);
         account.in_flight -= 1;
         if let Some(user) = user {
             user.in_flight -= 1;
         }
         self.in_flight -= 1;
         if self.users.len() > MAX_IDLE_USERS {
+            let now = self.clock(now);
             self.users
-                .retain(|_, user| user.in_flight > 0 || user.changes.0 > now);
+                .retain(|_, user| user.in_flight > 0 || user.changes.until_full(now) > 0);
         }
     }
 
-    fn of(&mut self, demand: Demand<'_>, now: Instant) -> (&mut AccountUse, Option<&mut UserUse>) {
-        let full = Bucket(now);
-        let account = self.accounts.entry(demand.account.to_owned());
-        let user = demand.user.map(|name| self.users.entry(name.to_owned()));
-        (
-            account.or_insert(AccountUse {
-                requests: full,
-                changes: full,
-                in_flight: 0,
-            }),
-            user.map(|user| {
-                user.or_insert(UserUse {
-                    changes: full,
-                    in_flight: 0,
-                })
-            }),
-        )
+    fn of(&mut self, demand: Demand<'_>) -> (&mut AccountUse, Option<&mut UserUse>) {
+        let account = self.accounts.entry(demand.account.to_owned()).or_default();
+        let user = demand
+            .user
+            .map(|name| self.users.entry(name.to_owned()).or_default());
+        (account, user)
+    }
+
+    fn clock(&mut self, now: Instant) -> u64 {
+        let elapsed = now.saturating_duration_since(*self.origin.get_or_insert(now));
+        u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX)
     }
 }
 
@@ -166,23 +152,13 @@ impl Demand<'_> {
             1
         }
     }
-}
 
-impl Bucket {
-    /// The bucket of changes with one token less, if it has one.
-    fn taken_now(self, rate: Rate, factor: u32, now: Instant) -> Result<Self, Excess> {
-        let (bucket, delay) = self.taken(rate, factor, now);
-        delay.is_zero().then_some(bucket).ok_or(Excess::Changes)
-    }
-
-    /// The bucket with one token less, and the time until that token exists.
-    fn taken(self, rate: Rate, factor: u32, now: Instant) -> (Self, Duration) {
-        let interval = rate.interval;
-        let full_at = self.0.max(now) + interval / factor;
-        (
-            Self(full_at),
-            full_at.saturating_duration_since(now + interval * rate.burst),
-        )
+    /// A marketplace's bucket refills faster, and so holds more tokens.
+    fn scaled(self, refill: Refill) -> Refill {
+        Refill {
+            interval: refill.interval / u64::from(self.factor()),
+            ..refill
+        }
     }
 }
 
@@ -272,7 +248,7 @@ mod tests {
         let now = Instant::now();
         for _ in 0..5000 {
             shares.admit_change(demand("a"), now).unwrap();
-            shares.refund_change(demand("a"), now);
+            shares.refund_change(demand("a"));
         }
     }
 

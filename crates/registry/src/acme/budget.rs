@@ -1,7 +1,8 @@
-//! Token buckets that fit in one number each (the generic cell rate algorithm). Pure.
+//! The stored token buckets that keep tenants within the CA's rate limits. Pure.
 
 use std::time::Duration;
 
+use daemon::token_bucket::{Refill, TokenBucket};
 use serde::{Deserialize, Serialize};
 
 /// A tenant's use of the CA's rate limits.
@@ -51,24 +52,25 @@ impl Bucket {
     /// From when on it has a token, in Unix seconds.
     #[must_use]
     pub fn available_at(self, rate: Rate) -> u64 {
-        let others = rate.interval() * u64::from(rate.count - 1);
-        self.0.saturating_sub(others).div_ceil(1000)
+        let available = TokenBucket(self.0).available_at(rate.refill());
+        available.div_ceil(1000)
     }
 
     /// Returns a token.
     pub fn refund(&mut self, rate: Rate) {
-        self.0 = self.0.saturating_sub(rate.interval());
+        self.0 = TokenBucket(self.0).refunded(rate.refill()).0;
     }
 
     /// Takes a token.
     pub fn take(&mut self, rate: Rate, now: u64) {
-        self.0 = self.0.max(now * 1000).saturating_add(rate.interval());
+        self.0 = TokenBucket(self.0).taken(rate.refill(), now * 1000).0;
     }
 }
 
 impl Rate {
-    /// Milliseconds per token.
-    fn interval(self) -> u64 {
-        self.period.as_secs() * 1000 / u64::from(self.count)
+    /// In milliseconds.
+    fn refill(self) -> Refill {
+        let count = u64::from(self.count);
+        Refill::new(self.period.as_secs() * 1000 / count, count)
     }
 }
