@@ -7,7 +7,6 @@ mod ca;
 mod cli;
 mod commands;
 mod files;
-mod kubeconfig;
 mod logins;
 mod output;
 mod prompt;

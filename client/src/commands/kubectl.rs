@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
+use kubeconfig::Entry;
 use reqwest::Method;
 use serde_json::json;
 use tenant_api::Token;
 
 use super::Account;
 use crate::api::is_transient;
-use crate::kubeconfig::{self, Entry};
 use crate::output::{self, one_line};
 use crate::tokens;
 
@@ -41,18 +41,20 @@ impl Account {
         let mut entry = Entry {
             name: self.context(cluster),
             cluster: json!({"server": token.server}),
+            user_name: self.context(cluster),
+            namespace: None,
             user: json!({"exec": {"apiVersion": PLUGIN_API, "command": own_command()?, "args": arguments, "interactiveMode": "Never"}}),
         };
         if let Some(ca) = token.certificate_authority_data {
             entry.cluster["certificate-authority-data"] = ca.into();
         }
-        kubeconfig::add(&entry)?;
+        kubeconfig::add_to(&kubeconfig::paths()?, &entry)?;
         Ok(entry.name)
     }
 
     pub(super) fn remove_context(&self, cluster: &str) -> Result<()> {
         tokens::forget(&self.token_key(cluster))?;
-        kubeconfig::remove(&self.context(cluster))
+        kubeconfig::remove_from(&kubeconfig::paths()?, &self.context(cluster))
     }
 
     pub(super) fn print_token(mut self, cluster: &str) -> Result<()> {

@@ -1,7 +1,5 @@
 //! `provisioner kubeconfig`: the way to a cluster's API through the router, as kubectl reads it.
 
-mod merge;
-
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -52,8 +50,8 @@ pub(super) struct FileArgs {
 pub(super) struct Kubeconfig {
     pub(super) ca: Option<String>,
     file: Option<Replacement>,
-    /// The kubeconfig that it is merged into.
-    existing: Option<serde_json::Value>,
+    /// The files that it is merged into.
+    merged_into: Option<Vec<PathBuf>>,
 }
 
 /// Runs it; gives the exit status.
@@ -82,9 +80,16 @@ impl FileArgs {
             ),
         };
         if self.merge {
-            let (file, existing) = merge::open(self.output.clone())?;
-            let (file, existing) = (Some(file), Some(existing));
-            return Ok(Kubeconfig { ca, file, existing });
+            let paths = match &self.output {
+                Some(file) => vec![file.clone()],
+                None => kubeconfig::paths()?,
+            };
+            kubeconfig::check(&paths)?;
+            return Ok(Kubeconfig {
+                ca,
+                file: None,
+                merged_into: Some(paths),
+            });
         }
         let begin = |place: &PathBuf| {
             if !self.force && place.symlink_metadata().is_ok() {
@@ -99,25 +104,38 @@ impl FileArgs {
         Ok(Kubeconfig {
             ca,
             file,
-            existing: None,
+            merged_into: None,
         })
     }
 }
 
 impl Kubeconfig {
-    /// Writes it down. Others than its owner cannot read the file at any time.
+    /// Writes it. Only its owner can read a new file, at any time.
     pub(super) fn finish(self, text: &str) -> anyhow::Result<()> {
-        let text = match self.existing {
-            Some(existing) => merge::into(existing, text),
-            None => text.to_owned(),
-        };
+        if let Some(paths) = self.merged_into {
+            return kubeconfig::add_to(&paths, &entry_of(text));
+        }
         let Some(mut file) = self.file else {
-            return Ok(output::print(&text)?);
+            return Ok(output::print(text)?);
         };
         let place = file.place().display().to_string();
         file.write_all(text.as_bytes())
             .and_then(|()| file.finish())
             .context(place)
+    }
+}
+
+/// The only context of a kubeconfig that the provisioner has issued.
+fn entry_of(issued: &str) -> kubeconfig::Entry {
+    let root = config::document::parse(issued).root;
+    let config = root.expect("an issued kubeconfig is valid YAML").to_json();
+    let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
+    kubeconfig::Entry {
+        name: text(&config["current-context"]).unwrap_or_default(),
+        cluster: config["clusters"][0]["cluster"].clone(),
+        user_name: text(&config["users"][0]["name"]).unwrap_or_default(),
+        user: config["users"][0]["user"].clone(),
+        namespace: text(&config["contexts"][0]["context"]["namespace"]),
     }
 }
 
@@ -127,4 +145,42 @@ fn authorities(file: &Path) -> anyhow::Result<String> {
         &files::read_bounded(file, LONGEST_CA)?,
         &file.display().to_string(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_merge_keeps_the_other_entries_as_they_were_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("config");
+        fs::write(
+            &file,
+            "kind: Config\nusers: [{name: other, user: {token: 0123}}]\n",
+        )
+        .unwrap();
+        let issued = "clusters: [{name: a, cluster: {server: s}}]\nusers: [{name: a-ci, user: {token: t}}]\n\
+                      contexts: [{name: a, context: {cluster: a, user: a-ci, namespace: web}}]\ncurrent-context: a\n";
+        let merged_into = Some(vec![file.clone()]);
+        let kubeconfig = Kubeconfig {
+            ca: None,
+            file: None,
+            merged_into,
+        };
+        kubeconfig.finish(issued).unwrap();
+        let merged = fs::read_to_string(file).unwrap();
+        for line in [
+            "token: 0123",
+            "token: t",
+            "server: s",
+            "user: a-ci",
+            "namespace: web",
+            "current-context: a",
+        ] {
+            assert!(merged.replace('"', "").contains(line), "{line}: {merged}");
+        }
+    }
 }

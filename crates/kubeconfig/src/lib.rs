@@ -3,6 +3,9 @@
 //! A file is written in place, and only from what was read while kubectl's lock was held. A file that needs no change is neither
 //! locked nor written, so `KUBECONFIG` may list files that the user can only read.
 
+#![forbid(unsafe_code)]
+
+pub mod files;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -16,29 +19,48 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde_json::Value;
 
 use self::tree::{YamlMapping, YamlNode};
-use crate::files;
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 const CA_KEY: &str = "certificate-authority-data";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The fields of a cluster and a user. They and their context all have one name.
-pub(crate) struct Entry {
-    pub(crate) name: String,
-    pub(crate) cluster: Value,
-    pub(crate) user: Value,
+/// A context with its cluster and its user.
+#[derive(Clone)]
+pub struct Entry {
+    /// The name of the context and of the cluster.
+    pub name: String,
+    /// The cluster's fields.
+    pub cluster: Value,
+    /// The user's name.
+    pub user_name: String,
+    /// The user's fields.
+    pub user: Value,
+    /// With `None`, an existing context keeps its namespace.
+    pub namespace: Option<String>,
 }
 
-/// Adds the entry, and makes it the current context.
-pub(crate) fn add(entry: &Entry) -> Result<()> {
-    add_to(&paths()?, entry)
+/// Checks that [`add_to`] can read the first file, and that it is a kubeconfig.
+///
+/// # Errors
+/// It is unreadable, or is some other file.
+pub fn check(paths: &[PathBuf]) -> Result<()> {
+    let Some(file) = paths.iter().find(|path| path.is_file()) else {
+        return Ok(());
+    };
+    let config = load(file)?;
+    ensure!(
+        config == YamlMapping::default() || config.text("kind") == Some("Config"),
+        "{} is not a kubeconfig, because it lacks `kind: Config`: name another file",
+        file.display()
+    );
+    Ok(())
 }
 
-pub(crate) fn remove(name: &str) -> Result<()> {
-    remove_from(&paths()?, name)
-}
-
-fn add_to(paths: &[PathBuf], entry: &Entry) -> Result<()> {
+/// Adds the entry to the files, of which there must be at least one, and makes it the current context.
+///
+/// # Errors
+/// A file is invalid or locked, or cannot be written.
+pub fn add_to(paths: &[PathBuf], entry: &Entry) -> Result<()> {
     let mut existing = Vec::from_iter(paths.iter().filter(|path| path.is_file()));
     if existing.is_empty() {
         let new = paths.iter().find(|path| !path.exists()).with_context(|| {
@@ -70,8 +92,11 @@ fn add_to(paths: &[PathBuf], entry: &Entry) -> Result<()> {
     })
 }
 
-/// A file that cannot be changed does not keep the entry in the others.
-fn remove_from(paths: &[PathBuf], name: &str) -> Result<()> {
+/// Removes the context, the cluster and the user of this name.
+///
+/// # Errors
+/// A file cannot be changed. That does not keep the entry in the others.
+pub fn remove_from(paths: &[PathBuf], name: &str) -> Result<()> {
     let existing = paths.iter().filter(|path| path.is_file());
     let errors = existing.filter_map(|file| edit(file, |config| delete(config, name)).err());
     let errors = Vec::from_iter(errors.map(|error| format!("{error:#}")));
@@ -79,8 +104,11 @@ fn remove_from(paths: &[PathBuf], name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Never empty.
-fn paths() -> Result<Vec<PathBuf>> {
+/// The files that kubectl reads. The list is never empty.
+///
+/// # Errors
+/// `KUBECONFIG` is unset, and the home directory is unknown.
+pub fn paths() -> Result<Vec<PathBuf>> {
     let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
     let mut paths = Vec::from_iter(std::env::split_paths(&listed).filter(|it| it != Path::new("")));
     if paths.is_empty() {
@@ -152,14 +180,17 @@ fn insert(config: &mut YamlMapping, entry: &Entry) {
         }
         item.set("cluster", YamlNode::Mapping(cluster));
     });
-    edit_item(config, "users", name, |item| {
+    edit_item(config, "users", &entry.user_name, |item| {
         item.set("user", YamlNode::from(&entry.user))
     });
     edit_item(config, "contexts", name, |item| {
         let context = item.get("context").and_then(YamlNode::as_mapping);
         let mut context = context.cloned().unwrap_or_default();
         context.set("cluster", YamlNode::string(name));
-        context.set("user", YamlNode::string(name));
+        context.set("user", YamlNode::string(&entry.user_name));
+        if let Some(namespace) = &entry.namespace {
+            context.set("namespace", YamlNode::string(namespace));
+        }
         item.set("context", YamlNode::Mapping(context));
     });
 }

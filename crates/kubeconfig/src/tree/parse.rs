@@ -14,7 +14,7 @@ const MAX_COPIED_MIB: usize = 64;
 
 impl YamlMapping {
     /// Parses a file whose first document is a mapping or empty. Any further document must be empty, because kubectl ignores it.
-    pub(in crate::kubeconfig) fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         // The parser would take this character for the end of the file.
         ensure!(!text.contains('\0'), "it contains a NUL character");
         // kubectl adds no line feed to a block scalar at the end of a file.

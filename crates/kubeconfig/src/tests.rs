@@ -24,6 +24,8 @@ fn entry() -> Entry {
     Entry {
         name: "shop".to_owned(),
         cluster: json!({"server": "https://b.example"}),
+        user_name: "shop".to_owned(),
+        namespace: None,
         user: json!({"exec": {"args": ["--", "a: \"b\""]}}),
     }
 }
@@ -220,4 +222,35 @@ fn a_special_file_is_left_alone_and_a_new_file_is_private() {
     add_to(&paths, &entry()).unwrap();
     assert!(paths[0].metadata().unwrap().file_type().is_socket());
     assert_eq!(paths[1].metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn a_context_can_have_a_namespace_and_a_user_of_another_name() {
+    let entry = Entry {
+        user_name: "shop-ci".to_owned(),
+        namespace: Some("build".to_owned()),
+        ..entry()
+    };
+    let (_directory, paths) = files_with([OTHERS]);
+    add_to(&paths, &entry).unwrap();
+    let added = load(&paths[0]).unwrap();
+    let context = parse("{name: shop, context: {cluster: shop, namespace: build, user: shop-ci}}");
+    assert_eq!(
+        items(&added, "contexts")[1],
+        YamlNode::Mapping(context.unwrap())
+    );
+    assert!(has_name(&items(&added, "users")[0], "shop-ci"));
+}
+
+#[test]
+fn the_check_refuses_a_file_that_is_no_kubeconfig() {
+    for (text, is_accepted) in [
+        ("", true),
+        (OTHERS, true),
+        ("name: acme", false),
+        ("[", false),
+    ] {
+        let (_directory, paths) = files_with([text]);
+        assert_eq!(check(&paths).is_ok(), is_accepted, "{text}");
+    }
 }
