@@ -153,33 +153,6 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Keeps all threads of a process to a core, and there behind all others.
-pub(crate) fn stand_back(pid: u32, core: usize) -> Result<()> {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("process ended")?;
-    for task in tasks {
-        let task = task.context("process ended")?.file_name();
-        stand_back_thread(&task.to_string_lossy(), core)?;
-    }
-    Ok(())
-}
-
-/// The same for a thread: the lowest priority, which those that it starts inherit.
-pub(crate) fn stand_back_thread(thread: &str, core: usize) -> Result<()> {
-    let core = core.to_string();
-    for arguments in [
-        ["taskset", "--pid", "--cpu-list", &core, thread],
-        ["renice", "-n", "19", "-p", thread],
-    ] {
-        let output = command(arguments[0]).args(&arguments[1..]).output();
-        let output = output.context("util-linux and bsdutils")?;
-        // It may have ended meanwhile.
-        if !output.status.success() && Path::new("/proc").join(thread).exists() {
-            bail!("{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-        }
-    }
-    Ok(())
-}
-
 /// Sets the scheduling policy of a process or thread, with these options of `chrt`.
 pub(crate) fn schedule(options: &[&str], id: u32) -> Result<()> {
     let output = command("chrt").args(options).arg(id.to_string()).output();

@@ -1,7 +1,7 @@
 //! What all contenders share: a folder in memory, a certificate, ports.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -63,12 +63,7 @@ impl Site {
         Ok(home)
     }
 
-    /// A loopback address nobody listens on; never the same one twice.
-    pub(crate) fn address(&mut self) -> Result<SocketAddr> {
-        self.address_on(Ipv4Addr::LOCALHOST.into())
-    }
-
-    /// As [`Site::address`], on another local address.
+    /// A port of a local address on which nothing listens. It is never the same one twice.
     pub(crate) fn address_on(&mut self, ip: IpAddr) -> Result<SocketAddr> {
         for port in self.ports.by_ref() {
             let address = SocketAddr::new(ip, port);
