@@ -14,7 +14,7 @@ use crate::topology;
 
 declare_mapping! {
     pub(crate) struct ReadHost {
-        /// The host's name. A worker's Kubernetes Node gets it too.
+        /// The host's name. In a cluster, a worker's Kubernetes Node gets it too.
         pub(crate) name: Placed<String> = required(placed(label())),
         /// The IP address at which other nodes and the routers reach this host.
         pub(crate) address: Placed<IpAddr> = required(placed(ip_address())),
