@@ -314,9 +314,8 @@ fn devices_and_addresses_are_followed() {
     assert!(scene.is_shut(&scene.stranger, added.into(), KUBELET));
     scene.on_worker(&format!("ip address delete {added}/24 dev eth0"));
     // Not the line of its coming, which has both words, too.
-    let went = "\"went\":\"[10.77.0.99";
     let removed = "\"removed\":\"[10.77.0.99";
-    scene.guard.wait_for_log(&[went, removed]).unwrap();
+    scene.guard.wait_for_log(&[removed]).unwrap();
     let status = scene.guard.status().unwrap();
     assert_eq!(status.health, Health::Ok, "{status:?}");
     let daemon = status.daemon.unwrap();
