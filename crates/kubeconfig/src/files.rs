@@ -58,6 +58,17 @@ pub fn overwrite(file: &Path, text: &str) -> Result<()> {
     write().with_context(|| format!("cannot write {}", file.display()))
 }
 
+#[cfg(unix)]
+pub(crate) fn restrict_to_owner(file: &Path) -> Result<()> {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let restrict = || {
+        let mode = fs::metadata(file)?.permissions().mode() & 0o700;
+        fs::set_permissions(file, fs::Permissions::from_mode(mode))
+    };
+    restrict().with_context(|| format!("cannot make {} private to its owner", file.display()))
+}
+
 fn set_content(file: &mut File, content: &[u8]) -> io::Result<()> {
     let mut padded = content.to_vec();
     padded.resize(content.len().max(file.metadata()?.len() as usize), b'\n');

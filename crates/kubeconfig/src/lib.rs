@@ -57,6 +57,7 @@ pub fn check(paths: &[PathBuf]) -> Result<()> {
 }
 
 /// Adds the entry to the files, of which there must be at least one, and makes it the current context.
+/// Only its owner can read a file that gets a token.
 ///
 /// # Errors
 /// A file is invalid or locked, or cannot be written.
@@ -81,6 +82,10 @@ pub fn add_to(paths: &[PathBuf], entry: &Entry) -> Result<()> {
         .into_iter()
         .find(|file| load(file).is_ok_and(has_entry))
         .unwrap_or(first);
+    #[cfg(unix)]
+    if entry.user.get("token").is_some() && own.exists() {
+        files::restrict_to_owner(own)?;
+    }
     if own != first {
         edit(own, |config| insert(config, entry))?;
     }

@@ -254,3 +254,25 @@ fn the_check_refuses_a_file_that_is_no_kubeconfig() {
         assert_eq!(check(&paths).is_ok(), is_accepted, "{text}");
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn only_its_owner_can_read_the_file_that_gets_a_token() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let (_directory, paths) = files_with(["users: [{name: me}]", OTHERS]);
+    for path in &paths {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
+    }
+    let modes = || {
+        paths
+            .each_ref()
+            .map(|it| it.metadata().unwrap().permissions().mode() & 0o777)
+    };
+    add_to(&paths, &entry()).unwrap();
+    assert_eq!(modes(), [0o644, 0o644]);
+    let user = json!({"token": "secret"});
+    add_to(&paths, &Entry { user, ..entry() }).unwrap();
+    assert!(text_of(&paths[1]).contains("secret"));
+    assert_eq!(modes(), [0o644, 0o600]);
+}
