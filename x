@@ -22,14 +22,13 @@ NEEDS_EDGE='iproute2:ip nginx:nginx curl:curl openssl:openssl nghttp2-client:h2l
 NEEDS_HOSTS='debootstrap:debootstrap util-linux:nsenter openssh-client:ssh nftables:nft'
 NEEDS_QEMU='qemu-system-x86:qemu-system-x86_64 e2fsprogs:mkfs.ext4'
 NEEDS_GUARD='iproute2:ip iptables:iptables nftables:nft bpftool:bpftool conntrack:conntrack procps:sysctl curl:curl openssl:openssl'
-NEEDS_CONDA='curl:curl libarchive-tools:bsdtar'
 # Debian's Rust beside whichever builds the rest: it alone has core for BPF compiled.
 NEEDS_BPF='rustc-web:/usr/bin/rustc libstd-rust-web-dev-bpf:/usr/lib/rustlib/bpfel-unknown-none/lib
     llvm-22:/usr/lib/llvm-22/bin/opt'
 # Some of the benches' rivals are written in C++.
 NEEDS_BENCHES='cmake:cmake make:make g++:c++'
 NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
-NEEDS_UNPACKING_PEERS="$NEEDS_CONDA debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg"
+NEEDS_UNPACKING_PEERS="micromamba debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg"
 NEEDS_PEERS="$NEEDS_UNPACKING_PEERS linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
 NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg'
@@ -39,7 +38,7 @@ help() {
 Usage: ./x COMMAND
 
 Every command sets up its own dependencies. It lists and installs missing Debian packages (as root or with sudo).
-Rust 1.100 or newer must be installed (https://rustup.rs). Downloads are cached in ~/.cache/gatehouse (XDG_CACHE_HOME).
+Rust 1.100 or newer must be installed (https://rustup.rs), and for tests and linters micromamba. Downloads are cached in ~/.cache/gatehouse (XDG_CACHE_HOME).
 
 Demos and playground (these clean up on exit, also after Ctrl-C):
 
@@ -123,7 +122,7 @@ Builds and downloads:
   hot-code        Rewrite router/hot-code.txt, the functions that the router runs in its benchmark. Release builds place
                   them together, which saves memory; an outdated list only saves less. Needs root and an idle machine.
 
-  host-root       Build the stock Debian 13 of the test hosts in target/hosts, from the Debian mirror (or GATEHOUSE_MIRROR).
+  host-root       Build the stock Debian 13 of the test hosts in target/hosts, from apt's Debian mirror (or GATEHOUSE_MIRROR).
                   Other commands do this on first use. With GATEHOUSE_HOST_RELEASE=bookworm, all of them use Debian 12.
 
   kubernetes      Download the binaries of the test clusters: Kubernetes 1.34.3, 1.33.4 (to upgrade from) and 1.20.3
@@ -265,7 +264,8 @@ trap 'exit 143' TERM HUP
 
 # ---- set-up ----
 
-# set_up [rust] PACKAGE:PROOF...: installs the missing packages. With `rust`, it also puts a Rust that is new enough in PATH.
+# set_up [rust] [micromamba] PACKAGE:PROOF...: installs the missing packages. With `rust`, it also puts a Rust that is new enough in
+# PATH. With `micromamba`, it fails early if that is missing.
 set_up() {
     set_up_began=$(date +%s)
     missing=
@@ -274,6 +274,7 @@ set_up() {
         # shellcheck disable=SC2086 # a file's name may be a pattern
         case $need in
             rust) find_rust ;;
+            micromamba) [ "$(uname -m)" != x86_64 ] || require_micromamba ;;
             *:/*) ls -d $proof >/dev/null 2>&1 || missing="$missing ${need%%:*}" ;;
             *) command -v "$proof" >/dev/null || missing="$missing ${need%%:*}" ;;
         esac
@@ -302,7 +303,6 @@ install_packages() {
     say "installing missing Debian packages: $*"
     [ "$(id -u)" = 0 ] || command -v sudo >/dev/null || die "installing packages needs root; run as root: apt-get install $*"
     as_root apt-get -q update
-    case " $* " in *-web* | *' llvm-22 '*) offer_bpf_tools ;; esac
     # A package's server is not to be started by its installation: ports 80 and 443 of this machine are not ours.
     if ! [ -e /usr/sbin/policy-rc.d ]; then
         policy=/usr/sbin/policy-rc.d
@@ -312,7 +312,7 @@ install_packages() {
     # --no-remove: nothing that somebody chose to have is taken away for us, such as another cargo.
     as_root env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=300 install \
         --yes --no-install-recommends --no-remove "$@" ||
-        die "apt-get could not install: $*"
+        die "apt-get could not install: $*; check that its sources have Debian 12 and its security archive"
     [ -z "${policy-}" ] || as_root rm -f "$policy"
     policy=
     # Nor is it to start at the next boot, should there ever be one.
@@ -335,15 +335,17 @@ disable() {
 # The compiler's jemalloc is faster with huge pages.
 quick_cargo() { MALLOC_CONF=thp:always,metadata_thp:always cargo "$@"; }
 
-# A root made by debootstrap has only the main archive, and the compiler for BPF is in the security archive.
-offer_bpf_tools() {
-    ! apt-cache policy libstd-rust-web-dev-bpf | grep -q '^ *Candidate: [0-9]' || return 0
-    list=/etc/apt/sources.list.d/gatehouse-security.list
-    # shellcheck disable=SC1091
-    release=$(. /etc/os-release && echo "${VERSION_CODENAME-bookworm}")
-    say "adding Debian's security archive to $list, for the compiler of the BPF object"
-    echo "deb http://deb.debian.org/debian-security $release-security main" | as_root tee "$list"
-    as_root apt-get -q update
+# Prints the address of the Debian archive that this machine's apt uses, unless GATEHOUSE_MIRROR names another.
+debian_mirror() {
+    [ -z "${GATEHOUSE_MIRROR-}" ] || { echo "$GATEHOUSE_MIRROR" && return; }
+    # shellcheck disable=SC2016 # apt's own variables
+    apt-get indextargets --no-release-info --format '$(RELEASE) $(COMPONENT) $(REPO_URI)' |
+        awk '$1 ~ /^(bookworm|trixie)$/ && $2 == "main" && $3 ~ /\/debian(\/|\.list\/?)$/ {
+            sub(/\/$/, "", $3)
+            # The cloud images keep their mirrors in a file.
+            if (sub(/^mirror\+file:/, "", $3)) { list = $3; getline $3 <list }
+            print $3; found = 1; exit
+        } END { exit !found }' || die "apt's sources have no Debian archive: set GATEHOUSE_MIRROR to the address of one"
 }
 
 # ---- commands ----
@@ -421,7 +423,7 @@ bpf() {
 
 lint() {
     # shellcheck disable=SC2086
-    set_up rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck node-typescript:tsc mypy:mypy
+    set_up rust $NEEDS_BUILD $NEEDS_BENCHES micromamba shellcheck:shellcheck node-typescript:tsc mypy:mypy
     check_format
     stage 'module layering' floors
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh tests/host/openstack/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
@@ -448,7 +450,7 @@ workflows() {
 
 advisories() {
     # shellcheck disable=SC2086
-    set_up rust $NEEDS_BUILD $NEEDS_CONDA git:git
+    set_up rust $NEEDS_BUILD micromamba git:git
     stage 'install cargo-deny' tool cargo-deny "$DENY"
     stage advisories cargo-deny --locked check advisories
     finish
@@ -484,7 +486,7 @@ tool() {
         cargo install "$1" --version "$version" --locked --root "$target/tools" --target-dir "$target/tools/build"
         return
     fi
-    conda_forge "$cache/$1-$version" 1 bin "linux-64/$1-$version-${build%:*}.conda:${build#*:}" &&
+    conda_forge "$cache/$1-$version" 'bin/*' "$1=$version=$build" &&
         mkdir -p "$target/tools/bin" && ln -sf "$cache/$1-$version/$1" "$target/tools/bin"
 }
 

@@ -34,6 +34,8 @@ jobs:
       - &trust
         name: Let root use the runner's checkout
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - &micromamba
+        uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
   advisories:
@@ -42,6 +44,7 @@ jobs:
     container: rust:1.100-bookworm
     steps:
       - *checkout
+      - *micromamba
       - run: ./x advisories
 
   site:
@@ -49,6 +52,7 @@ jobs:
     timeout-minutes: 10
     steps:
       - *checkout
+      - *micromamba
       - run: ./x docs
         env:
           GATEHOUSE_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
@@ -94,6 +98,7 @@ jobs:
     steps:
       - *checkout
       - *trust
+      - *micromamba
       - run: ./x test long ${{ matrix.scenario }}
 
   official-bundle:
@@ -108,6 +113,7 @@ jobs:
     steps:
       - *checkout
       - *trust
+      - *micromamba
       - name: Build the three binaries
         run: "./x test docs references::"
       - name: Create a bundle of the upstream releases
@@ -144,6 +150,7 @@ jobs:
     steps:
       - *checkout
       - *trust
+      - *micromamba
       - run: GATEHOUSE_HOST_RELEASE=bookworm ./x test long tutorial single
 
   # The test hosts are x86-64, so only the unit tests and the downloads are covered.

@@ -1,32 +1,36 @@
 # shellcheck shell=sh disable=SC2154 # cache is that of ./x
-# Programs that come from conda-forge's packages, for x86 alone: each is pinned by its SHA-256, and unpacked into a folder that
-# outlives this checkout. Read by ./x.
+# Programs from conda-forge, for x86 only. Each is pinned by its SHA-256, and kept in a directory that outlives this checkout.
+# Read by ./x.
 set -eu
 
-# conda_forge FOLDER STRIP PATTERN PACKAGE:SHA256...: makes the folder, whole or not at all, unless it is there. It gets the
-# packages' files that match, without the first STRIP parts of their paths.
+# conda_forge DIRECTORY PATTERN NAME=VERSION=BUILD:SHA256...: unless the directory exists, creates it in one step from the
+# packages' files that match the pattern. Their dependencies are not installed.
 conda_forge() (
-    folder=$1 strip=$2 pattern=$3 work=$1.partial
-    shift 3
-    [ "$(uname -m)" = x86_64 ] || die "${folder##*/}: conda-forge's pinned build is for x86_64, and this is $(uname -m)"
-    mkdir -p "${folder%/*}" || exit
-    exec 6>"$folder.lock"
+    directory=$1 pattern=$2 work=$1.partial
+    shift 2
+    [ ! -d "$directory" ] || exit 0
+    [ "$(uname -m)" = x86_64 ] || die "${directory##*/}: conda-forge's pinned build is for x86_64, and this is $(uname -m)"
+    require_micromamba
+    mkdir -p "${directory%/*}" "$cache" || exit
+    exec 6>"$cache/micromamba.lock"
     flock 6
-    [ ! -d "$folder" ] || exit 0
+    [ ! -d "$directory" ] || exit 0
     trap 'rm -rf "$work"' EXIT
-    rm -rf "$work" && mkdir -p "$work/files" && cd "$work" || exit
+    rm -rf "$work" && mkdir -p "$work/files" || exit
+    # shellcheck disable=SC2046 # a list of words
+    micromamba create --yes --quiet --root-prefix "$cache/micromamba" --prefix "$work/prefix" --override-channels \
+        --channel conda-forge --no-deps $(printf '%s\n' "$@" | cut -d : -f 1) ||
+        die "micromamba could not install ${directory##*/}: see its error above"
     for package; do
-        address=https://conda.anaconda.org/conda-forge/${package%:*}
-        file=${address##*/}
-        curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --remote-name "$address" ||
-            die "cannot download $address: check the network and try again"
-        echo "${package#*:}  $file" | sha256sum --check --status || die "$address does not have the pinned SHA-256: check your proxy"
-        case $file in
-            # An archive of archives.
-            *.conda) bsdtar -xOf "$file" 'pkg-*' ;;
-            *) cat "$file" ;;
-        esac | bsdtar -x --no-same-owner --strip-components "$strip" -C files -f - "$pattern" || exit
-        rm "$file"
+        # micromamba has compared the download with the sum that it records here.
+        grep -q "\"sha256\": \"${package#*:}\"" "$work/prefix/conda-meta/$(echo "${package%:*}" | tr = -).json" ||
+            die "${package%:*} does not have the pinned SHA-256: check your conda mirror"
     done
-    mv files "$folder"
+    # shellcheck disable=SC2086 # a pattern
+    mv "$work/prefix"/$pattern "$work/files" && mv "$work/files" "$directory"
 )
+
+require_micromamba() {
+    command -v micromamba >/dev/null ||
+        die "micromamba is not installed: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html"
+}

@@ -5,12 +5,13 @@ set -eu
 fresh() {
     [ "$(id -u)" = 0 ] || { hand_over; exec_as_root "$root/x" test fresh "$@"; }
     [ $# -gt 0 ] || set -- './x demo' './x test'
-    set_up rust debootstrap:debootstrap git:git
+    set_up rust micromamba debootstrap:debootstrap git:git
     [ -z "$(git status --porcelain)" ] || say 'the work tree has uncommitted changes, which are not tested'
     fresh=$(mktemp -d /var/tmp/gatehouse-fresh.XXXXXX)
     devices=$(stat -c '%n %A %u:%g' /dev/*)
     stage debootstrap bare_root "$fresh/base"
     stage Rust copy_rust "$fresh/base/usr/local"
+    cp "$(command -v micromamba)" "$fresh/base/usr/local/bin"
     stage clone git clone --quiet --no-hardlinks "$root" "$fresh/base/root/gatehouse"
     same_network "$fresh/base"
     echo "made by ./x test fresh" >"$fresh/base/bare-root"
@@ -35,8 +36,9 @@ fresh() {
 }
 
 bare_root() {
+    mirror=$(debian_mirror) || return
     debootstrap --variant=minbase --include=git,ca-certificates bookworm "$1" \
-        "${GATEHOUSE_MIRROR:-http://deb.debian.org/debian}" >"$scratch/debootstrap" || {
+        "$mirror" >"$scratch/debootstrap" || {
         tail -n 20 "$scratch/debootstrap"
         return 1
     }

@@ -44,18 +44,20 @@ only_download() {
 packages_for() {
     for need; do
         case $need in
-            nextest | axe | seaweedfs | gateway | helm | kubernetes*) echo "$NEEDS_CONDA" ;;
+            nextest | seaweedfs | helm | kubernetes*) echo micromamba ;;
+            gateway) echo 'micromamba curl:curl' ;;
+            axe) echo npm:npm ;;
             glewlwyd) echo 'sqlite3:sqlite3 libcbor0.8:/usr/lib/*/libcbor.so.0.8 libconfig9:/usr/lib/*/libconfig.so.9' \
                 'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
-            keycloak) echo 'curl:curl openjdk-17-jre-headless:java' ;;
+            keycloak) echo 'maven:mvn openjdk-17-jre-headless:java' ;;
             postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
             public-dns) echo 'knot:knotd unbound:unbound bind9-dnsutils:dig' ;;
             sshd) echo 'openssh-client:ssh libwrap0:/usr/lib/*/libwrap.so.0' ;;
             edge) echo "$NEEDS_EDGE faketime:faketime bind9-dnsutils:dig" ;;
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
-            hosts | libvirt | openstack) echo "$NEEDS_HOSTS $NEEDS_CONDA" ;;
-            qemu-*) echo "$NEEDS_QEMU $NEEDS_CONDA" ;;
+            hosts | libvirt | openstack) echo "$NEEDS_HOSTS" ;;
+            qemu-*) echo "$NEEDS_QEMU" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
             benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD chromium:chromium" ;;
             *-release) echo git:git ;;
@@ -81,8 +83,8 @@ download() {
             sshd) fetch_packages openssh-server openssh-server ;;
             glewlwyd) fetch_packages glewlwyd-2 glewlwyd glewlwyd-common libjs-jquery libjs-bootstrap4 libjs-popper.js ;;
             seaweedfs)
-                conda_forge "$cache/seaweedfs-4.18" 1 bin \
-                    linux-64/seaweedfs-4.18-hfc2019e_0.conda:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
+                conda_forge "$cache/seaweedfs-4.18" 'bin/*' \
+                    seaweedfs=4.18=hfc2019e_0:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
             axe) fetch_axe ;;
             keycloak) fetch_keycloak ;;
             benches) unpack_peers_once ;;
@@ -173,30 +175,28 @@ fetch_promtool() (
     dpkg-deb --fsys-tarfile prometheus_*.deb | tar --extract ./usr/bin/promtool && mv usr/bin/promtool "$target"
 )
 
-# fetch_pinned FILE URL SHA256
-fetch_pinned() {
-    curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --output "$1" "$2" ||
-        die "cannot download $2: check the network and try again"
-    echo "$3  $1" | sha256sum --check --status || die "$2 does not have the pinned SHA-256: check your proxy"
-}
+# check_sha256 FILE SHA256
+check_sha256() { echo "$2  $1" | sha256sum --check --status || die "$1 does not have the pinned SHA-256: check your proxy or mirror"; }
 
 # The accessibility checker, from its makers' npm package.
 fetch_axe() (
-    unpacked=$cache/axe-core-4.14.1 address=https://registry.npmjs.org/axe-core/-/axe-core-4.14.1.tgz
+    unpacked=$cache/axe-core-4.14.1
     [ ! -f "$unpacked/axe.min.js" ] || return 0
-    cd "$scratch" && fetch_pinned axe.tgz "$address" e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745 || return
-    mkdir -p "$unpacked" && tar -xzf axe.tgz package/axe.min.js && mv package/axe.min.js "$unpacked"
+    cd "$scratch" && npm pack --silent axe-core@4.14.1 || return
+    check_sha256 axe-core-4.14.1.tgz e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745
+    mkdir -p "$unpacked" && tar -xzf axe-core-4.14.1.tgz package/axe.min.js && mv package/axe.min.js "$unpacked"
 )
 
 # Keycloak's distribution, from Maven Central.
 fetch_keycloak() (
     version=26.7.3
     unpacked=$cache/keycloak-$version
-    address=https://repo.maven.apache.org/maven2/org/keycloak/keycloak-quarkus-dist/$version/keycloak-quarkus-dist-$version.tar.gz
+    archive=keycloak-quarkus-dist-$version.tar.gz
     mkdir -p "$cache" && exec 5>"$unpacked.lock" && flock 5 || return
     [ ! -d "$unpacked" ] || return 0
-    cd "$scratch" && fetch_pinned keycloak.tgz "$address" 77657f30b7e90d70f727712ce1c967f430fd6a5e9f458d32d8c6df0635345f47 || return
-    mkdir -p "$unpacked.partial" && tar -xzf keycloak.tgz -C "$unpacked.partial" --strip-components 1 && mv "$unpacked.partial" "$unpacked"
+    cd "$scratch" && mvn --batch-mode --quiet dependency:copy "-Dartifact=org.keycloak:keycloak-quarkus-dist:$version:tar.gz" -DoutputDirectory=. || return
+    check_sha256 "$archive" 77657f30b7e90d70f727712ce1c967f430fd6a5e9f458d32d8c6df0635345f47
+    mkdir -p "$unpacked.partial" && tar -xzf "$archive" -C "$unpacked.partial" --strip-components 1 && mv "$unpacked.partial" "$unpacked"
 )
 
 # fetch_packages DIRECTORY PACKAGE...: likewise.

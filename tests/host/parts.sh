@@ -52,11 +52,11 @@ build_parts() {
     exec 7>&-
 }
 
-# In an empty folder. A list of sources and a state of its own: the machine's stay as they are, and do not matter.
+# In an empty folder. It uses the machine's mirror with suites and a state of its own, so the machine's stay as they are.
 unpack_parts() {
-    mkdir -p apt/lists/partial apt/cache && : >apt/status || return
+    mirror=$(debian_mirror) && mkdir -p apt/lists/partial apt/cache && : >apt/status || return
     for suite in bookworm forky; do
-        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${GATEHOUSE_MIRROR:-http://deb.debian.org/debian} $suite main"
+        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main"
     done >apt/sources || return
     set -- -q -o "Dir::Etc::SourceList=$PWD/apt/sources" -o Dir::Etc::SourceParts=/dev/null -o Dir::Etc::PreferencesParts=/dev/null \
         -o "Dir::State::Lists=$PWD/apt/lists" -o "Dir::State::Status=$PWD/apt/status" -o "Dir::Cache=$PWD/apt/cache" \

@@ -7,8 +7,8 @@ PEER_PACKAGES='nginx libnginx-mod-stream haproxy knot curl dnsperf'
 
 unpack_peers() {
     unpack_debian_peers &&
-        conda_forge "$target/peers/caddy" 1 bin \
-            linux-64/caddy-2.11.2-hfc2019e_0.conda:b8bdc235d38389f7cce76b8f75ce36d47e3f5bb7af631883328d9793be350622
+        conda_forge "$target/peers/caddy" 'bin/*' \
+            caddy=2.11.2=hfc2019e_0:b8bdc235d38389f7cce76b8f75ce36d47e3f5bb7af631883328d9793be350622
 }
 
 # Tests download in the background too, so a second call waits for the first.
@@ -17,8 +17,9 @@ unpack_peers_once() { mkdir -p "$target" && (flock 9 && unpack_peers) 9>"$target
 unpack_debian_peers() (
     [ "$(cat "$target/peers/packages" 2>/dev/null)" != "$PEER_PACKAGES" ] || exit 0
     new=$target/peers.partial
+    mirror=$(debian_mirror) || exit
     rm -rf "$new" && mkdir -p "$new/apt/lists/partial" "$new/apt/archives/partial" && cd "$new" && : >apt/status || exit
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${GATEHOUSE_MIRROR:-http://deb.debian.org/debian} testing main" \
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror testing main" \
         >apt/sources || exit
     set -- -q -o "Dir::Etc::SourceList=$new/apt/sources" -o Dir::Etc::SourceParts=/dev/null -o Dir::Etc::PreferencesParts=/dev/null \
         -o "Dir::State::Lists=$new/apt/lists" -o "Dir::State::Status=$new/apt/status" -o "Dir::Cache=$new/apt" -o APT::Sandbox::User=root

@@ -53,8 +53,8 @@ make_host_root() {
     }
     if [ "$2" = bookworm ]; then
         # Upstream's runc is static. conda-forge's build needs a newer libseccomp than Debian 12 has.
-        conda_forge "$hosts/libseccomp-2.6.0" 1 'lib/libseccomp.so.2*' \
-            linux-64/libseccomp-2.6.0-hb03c661_0.conda:5702c323cc6e1b9327f4f2aad32269301a4189944cdc847ee3ac9d6f96694d24 || return
+        conda_forge "$hosts/libseccomp-2.6.0" 'lib/libseccomp.so.2*' \
+            libseccomp=2.6.0=hb03c661_0:5702c323cc6e1b9327f4f2aad32269301a4189944cdc847ee3ac9d6f96694d24 || return
         cp -P "$hosts"/libseccomp-2.6.0/* "$new/usr/lib/x86_64-linux-gnu" && ldconfig -r "$new" || return
     fi
     # The harness gives a host its address and its keys, and has no metadata service.
@@ -76,7 +76,7 @@ make_host_root() {
 bootstrap() {
     # debootstrap does not know apt's settings.
     eval "$(apt-config shell http_proxy Acquire::http::Proxy https_proxy Acquire::https::Proxy | sed '/DIRECT/d; s/^/export /')"
-    debootstrap --variant=minbase "$2" "$1" "${GATEHOUSE_MIRROR:-http://deb.debian.org/debian}"
+    mirror=$(debian_mirror) && debootstrap --variant=minbase "$2" "$1" "$mirror"
 }
 
 # make_mirror DIRECTORY PACKAGES: installs those, and makes /srv/mirror the only source of further packages.
@@ -102,12 +102,13 @@ in_root() {
 
 # install_into DIRECTORY PACKAGES [SCRIPT]: starts no service. The script runs afterwards, and can still download from Debian's mirror.
 install_into() {
+    mirror=$(debian_mirror) || return
     rm -f "$1/etc/resolv.conf" && cp /etc/resolv.conf "$1/etc/resolv.conf" || return
     apt-config dump Acquire::Check-Date Acquire::Check-Valid-Until >"$1/etc/apt/apt.conf" || return
     in_root "$1" <<END
         printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d
         packages='$2' resolvers=\$(cat /etc/resolv.conf)
-        echo "deb ${GATEHOUSE_MIRROR:-http://deb.debian.org/debian} \$(. /etc/os-release && echo \$VERSION_CODENAME) main" >/etc/apt/sources.list
+        echo "deb $mirror \$(. /etc/os-release && echo \$VERSION_CODENAME) main" >/etc/apt/sources.list
         apt-get -q update
         DEBIAN_FRONTEND=noninteractive apt-get -q -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io install \$packages
         # systemd-resolved has replaced the file with a link to its own.

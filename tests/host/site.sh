@@ -5,7 +5,7 @@ set -eu
 site() {
     [ $# = 0 ] || wrong "docs: unknown argument '$1'; the command takes none"
     # shellcheck disable=SC2086 # a list of words
-    set_up $NEEDS_CONDA
+    set_up micromamba
     stage 'install mdBook' tool mdbook "$MDBOOK"
     stage site build_site "$scratch/book"
     say "open $target/site/index.html"
