@@ -190,9 +190,7 @@ impl Bundle {
     ) -> Vec<Problem> {
         let mut problems = Vec::new();
         let wanted = Vec::from_iter(self.items.iter().filter(|it| are_wanted(it)));
-        let sums = wanted
-            .chunks(MAX_THREADS)
-            .flat_map(|items| daemon::parallel::all(items, |it| sha256(it)));
+        let sums = daemon::parallel::map(&wanted, MAX_THREADS, |it| sha256(it));
         for (item, sum) in wanted.iter().zip(sums) {
             let reason = match sum {
                 Ok(found) if found == item.sha256 => continue,
