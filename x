@@ -75,9 +75,9 @@ Tests and checks:
 
   test long [NAME... | --oldest MINUTES | --changed REV] [--list] [--prepare] [--release]
                   Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
-                  third-party checkers. A run on committed files records each result in tests/tests/long/scenarios.txt.
+                  third-party checkers. A run on committed files records each result in .git/scenario-results.
                   --oldest selects the most outdated scenarios that fit into MINUTES, not counting the build.
-                  --changed selects those that have not passed at REV or later, and all if files are uncommitted.
+                  --changed selects those that have not passed at REV or later, and all if product sources are uncommitted.
                   --list only prints the selected names. --prepare only builds and downloads what they need.
                   --release tests the release build of the four binaries. CI runs day::short.
 
@@ -112,6 +112,8 @@ Builds and downloads:
 
   package         Build Debian packages of the router, node guard, provisioner and client in target/packages/release,
                   with units, users, man pages and shell completions. DEBFULLNAME and DEBEMAIL set the maintainer.
+
+  release         Tag the commit with its version. Refuses unless every long scenario has passed on the same product sources.
 
   docs            Build the manual as a site with search in target/site, with mdBook. Links to source code lead to
                   GATEHOUSE_SOURCE_URL, by default to this checkout.
@@ -604,6 +606,7 @@ main() {
         playground) playground "$@" ;;
         test) tier "$@" ;;
         package) packages ;;
+        release) release ;;
         docs) site "$@" ;;
         bpf) bpf "$@" ;;
         results) results "$@" ;;

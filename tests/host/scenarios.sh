@@ -1,10 +1,10 @@
 # shellcheck shell=sh disable=SC2154 # scratch and the functions are those of ./x
-# Reads and updates the table of long scenarios. Read by ./x.
+# Reads the table of long scenarios, and keeps their results in the repository's git directory. Read by ./x.
 #
-# A row names a commit only if every test of the scenario passed on exactly that commit's files. A scenario's age is the
-# number of commits between that one and HEAD that changed anything but the table; uncommitted changes count as one more. A
+# A result names a commit only if the scenario ran on exactly that commit's files. A scenario's age is the number of commits
+# between its last pass and HEAD that changed the product's sources; uncommitted changes of those count as one more. A
 # scenario is unproven, and so older than all others, if it has no pass, if its last run failed, or if this repository
-# does not have its commit.
+# does not have its commit. A release needs the age 0 for every scenario.
 set -eu
 
 SCENARIOS=tests/tests/long/scenarios.txt
@@ -17,7 +17,7 @@ scenario_names() { scenario_rows | cut -d ' ' -f 1; }
 
 # scenario_needs NAME...
 scenario_needs() {
-    scenario_rows | while read -r scenario _ _ _ listed; do
+    scenario_rows | while read -r scenario _ listed; do
         printf '%s\n' "$@" | grep -qxF "$scenario" || continue
         for need in $listed; do
             case $need in
@@ -30,25 +30,42 @@ scenario_needs() {
     done
 }
 
-uncommitted_changes() { git --git-dir=.git status --porcelain -- . ":!$SCENARIOS" 2>/dev/null; }
+results_file() { git rev-parse --git-path scenario-results 2>/dev/null || echo /dev/null; }
+
+# Prints `NAME SECONDS COMMIT OUTCOME` for each scenario: the duration and the commit of its last pass, and the outcome of its last run.
+scenario_results() {
+    scenario_rows | awk -v file="$(results_file)" '
+        BEGIN {
+            while ((getline <file) > 0) {
+                outcome[$1] = $4
+                if ($4 == "passed") { seconds[$1] = $2; commit[$1] = $3 }
+            }
+        }
+        { print $1, ($1 in commit ? seconds[$1] " " commit[$1] : $2 " -"), ($1 in outcome ? outcome[$1] : "-") }'
+}
+
+# of_product COMMAND...: runs a git command on the product's sources.
+of_product() { "$@" -- . ':!docs' ':!*.md' ':!tests' ':!benches' ':!.ci' ':!.github' ':!x'; }
+
+uncommitted_changes() { git --git-dir=.git status --porcelain "$@" 2>/dev/null; }
 
 # scenario_ages [REVISION]: prints `NAME SECONDS COMMIT AGE` for each scenario, oldest first. AGE is a number, or the reason why
 # the scenario is unproven. With a REVISION, only the commits up to it count.
 scenario_ages() {
     # Three dots also count the commits that a pass had and HEAD lacks, as after a reset.
     if [ $# = 0 ]; then range=...HEAD; else range=..$1; fi
-    if [ -n "$(uncommitted_changes)" ]; then
+    if [ -n "$(of_product uncommitted_changes)" ]; then
         say 'no scenario has passed with the uncommitted changes, which count as one commit' >&2
         uncommitted=1
     else
         uncommitted=0
     fi
-    scenario_rows | while read -r scenario seconds commit outcome _; do
+    scenario_results | while read -r scenario seconds commit outcome; do
         if [ "$outcome" = failed ]; then
             echo "1 $scenario $seconds $commit failed"
         elif [ "$commit" = - ]; then
             echo "2 $scenario $seconds $commit never-passed"
-        elif age=$(git rev-list --count "$commit$range" -- . ":!$SCENARIOS" 2>/dev/null); then
+        elif age=$(of_product git rev-list --count "$commit$range" 2>/dev/null); then
             echo "3 $scenario $seconds $commit $((age + uncommitted))"
         else
             echo "2 $scenario $seconds $commit unknown-commit"
@@ -67,7 +84,7 @@ scenario_status() {
             else state = $4 ($4 == 1 ? " commit" : " commits") " behind"
             printf row, $1, ($2 == "-" ? "-" : $2 " s"), $3, state
         }
-        END { printf "\n%d of %d scenarios have passed on the current commit.\n", current, NR }'
+        END { printf "\n%d of %d scenarios have passed on the current product sources.\n", current, NR }'
 }
 
 # scenarios_not_passed_since REVISION
@@ -115,24 +132,22 @@ scenario_outcomes() {
         }'
 }
 
-# record_outcomes COMMIT: reads the lines of scenario_outcomes. A failure keeps the duration and the commit of the last pass.
+# record_outcomes COMMIT: reads the lines of scenario_outcomes.
 record_outcomes() {
-    cat >"$scratch/outcomes"
-    if [ -z "$1" ]; then
-        say "$SCENARIOS is not updated, because this run tested uncommitted files or another bundle"
-        return
-    fi
-    (
-        flock 8
-        awk -v commit="$1" '
-            FILENAME == ARGV[1] { seconds[$1] = $2; outcome[$1] = $3; next }
-            !($1 in outcome) { print; next }
-            {
-                $4 = outcome[$1]
-                if ($4 == "passed") { $2 = seconds[$1]; $3 = commit }
-                printf "%-22s %5s  %-12s  %-7s", $1, $2, $3, $4
-                for (i = 5; i <= NF; i++) printf " %s", $i
-                print ""
-            }' "$scratch/outcomes" "$SCENARIOS" >"$SCENARIOS.partial" && mv "$SCENARIOS.partial" "$SCENARIOS"
-    ) 8<"${SCENARIOS%/*}"
+    [ -n "$1" ] || say 'the results are not recorded, because this run tested uncommitted files or another bundle'
+    while read -r scenario seconds outcome; do
+        [ -z "$1" ] || echo "$scenario $seconds $1 $outcome" >>"$(results_file)"
+    done
+}
+
+# Tags HEAD with the version of Cargo.toml.
+release() {
+    [ -z "$(uncommitted_changes)" ] || die 'the work tree has uncommitted changes: commit them first'
+    unproven=$(scenario_ages | awk '$4 != 0 { print $1 }' | paste -sd ' ')
+    [ -z "$unproven" ] ||
+        die "these scenarios have not passed on the current product sources: $unproven; run ./x test long --changed HEAD"
+    version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+    grep -qxF "## $version" CHANGELOG.md || die "CHANGELOG.md has no heading '## $version': remove '(unreleased)' from it, and commit"
+    git tag --annotate --message "Gatehouse $version" "v$version"
+    say "tagged v$version"
 }

@@ -31,8 +31,8 @@ fn failed_and_unproven_scenarios_come_before_the_oldest_passes() {
     repository.record("day::full 180 passed");
     repository.commit_a_change();
     repository.record("late 30 passed\nday::short 1 failed");
-    // A commit of the table alone outdates nothing.
-    repository.run("git commit -qam table");
+    // A commit that leaves the product alone outdates nothing.
+    repository.run("touch README.md tests/new; git add .; git commit -qm other");
 
     for (arguments, expected) in [
         ("--changed HEAD", "day::short never lost early day::full"),
@@ -48,6 +48,39 @@ fn failed_and_unproven_scenarios_come_before_the_oldest_passes() {
     for text in ["120 s", "last run failed", "2 commits behind", "1 of 6"] {
         assert!(status.contains(text), "{text}: {status}");
     }
+}
+
+#[test]
+fn a_release_needs_a_pass_of_every_scenario_on_its_product_sources() {
+    let repository = ScenarioRepository::new();
+    let refusal = || repository.run("! ./x release 2>&1");
+    let pass_all = || {
+        repository.record(
+            repository
+                .run("scenario_names | sed 's/$/ 1 passed/'")
+                .trim(),
+        )
+    };
+    repository
+        .run(r#"echo 'version = "1.2.3"' >Cargo.toml; echo '## 1.2.3 (unreleased)' >CHANGELOG.md"#);
+    assert!(refusal().contains("uncommitted changes"));
+    repository.commit_a_change();
+    pass_all();
+    repository.commit_a_change();
+    repository.record("late 1 passed");
+    let outdated = refusal();
+    assert!(
+        outdated.contains("early") && !outdated.contains("late"),
+        "{outdated}"
+    );
+    pass_all();
+    repository.record("lost 1 failed");
+    assert!(refusal().contains("sources: lost;"));
+    repository.record("lost 1 passed");
+    assert!(refusal().contains("CHANGELOG.md has no heading"));
+    assert_eq!(repository.run("git tag"), "");
+    repository.run("echo '## 1.2.3' >CHANGELOG.md; git commit -qam changelog; ./x release");
+    assert_eq!(repository.run("git describe"), "v1.2.3\n");
 }
 
 #[test]
@@ -120,9 +153,9 @@ impl ScenarioRepository {
         let repository = Self(Folder::new("scenarios").unwrap());
         repository.run(
             r#"mkdir -p tests/tests/long; cp "$0/x" .; cp -r "$0/tests/host" tests
-            printf '%s - - - edge\n' late day::full early never day::short >$SCENARIOS
-            echo 'lost 600 0123456789ab passed edge' >>$SCENARIOS
-            git init -q; git config user.name test; git config user.email test@example.org"#,
+            printf '%s - edge\n' late day::full early never day::short lost >$SCENARIOS
+            git init -q; git config user.name test; git config user.email test@example.org
+            echo 'lost 600 passed' | record_outcomes 0123456789ab"#,
         );
         repository.commit_a_change();
         repository

@@ -1,4 +1,4 @@
-//! Scenarios that take minutes, one per module. `scenarios.txt` records what each one needs and when it last passed.
+//! Scenarios that take minutes, one per module. `scenarios.txt` lists what each one needs.
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
