@@ -65,7 +65,6 @@ fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
 The router runs behind its node guard, beside NGINX, HAProxy, Caddy and a proxy built on pingora behind an equivalent nftables
 firewall. Each figure is the median of all rounds, and lower is better. The ratio is the router's cost divided by that of the
 alternative with the lowest median, with its 95 % confidence interval. If that interval includes 1, the run shows no difference.
-The [glossary](../reference/glossary.md) explains the terms.
 
 | Measurement | Unit | Router | NGINX | HAProxy | pingora | Caddy | Ratio to the best alternative |
 |---|---|---|---|---|---|---|---|"

@@ -1,6 +1,7 @@
 //! `docs/reference/configuration.md` lists every field of every file, as the parser's declarations have it.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -21,7 +22,7 @@ A duration needs a unit, from `ms` to `w` and `y` (365 days): `90s`, `1h30m`, `1
 The `check` commands and `--check` options warn about an amount that is far from its field's usual values, and open every path in the file as the
 user who runs them.
 
-The [glossary](glossary.md) explains the terms, and these pages explain what each file is for:
+These pages explain what each file is for:
 
 | file | read by | explained in |
 |---|---|---|
@@ -56,36 +57,69 @@ fn place(kind: &str) -> &'static str {
     }
 }
 
-fn reference() -> String {
-    let mut page = INTRODUCTION.to_owned();
-    for (kind, schema) in config::schema::all() {
-        let about = schema["description"].as_str().unwrap_or_default();
-        write!(
-            page,
-            "\n## {}\n\n{about}\n\n| field | default | meaning |\n|---|---|---|\n",
-            place(kind).replace('*', "\\*")
-        )
-        .unwrap();
-        list(&schema, "", &mut page);
-    }
-    page
+/// The page so far, and where it has listed each set of fields.
+struct Reference {
+    page: String,
+    file: &'static str,
+    listed: HashMap<String, (&'static str, String)>,
 }
 
-/// The fields of a mapping, those of the mappings in it included.
-fn list(schema: &Value, above: &str, page: &mut String) {
+fn reference() -> String {
+    let mut reference = Reference {
+        page: INTRODUCTION.to_owned(),
+        file: "",
+        listed: HashMap::new(),
+    };
+    for (kind, schema) in config::schema::all() {
+        let about = schema["description"].as_str().unwrap_or_default();
+        reference.file = place(kind);
+        write!(
+            reference.page,
+            "\n## {}\n\n{about}\n\n| field | default | meaning |\n|---|---|---|\n",
+            reference.file.replace('*', "\\*")
+        )
+        .unwrap();
+        list(&schema, "", &mut reference);
+    }
+    reference.page
+}
+
+/// The fields of a mapping, those of the mappings in it included. A mapping that is already listed gets one row.
+fn list(schema: &Value, above: &str, reference: &mut Reference) {
     let alternatives = schema["anyOf"].as_array().into_iter().flatten();
     for one in alternatives {
-        list(one, above, page);
+        list(one, above, reference);
     }
     if schema["items"].is_object() {
-        return list(&schema["items"], &format!("{above}[]"), page);
+        return list(&schema["items"], &format!("{above}[]"), reference);
     }
     if schema["additionalProperties"].is_object() {
         return list(
             &schema["additionalProperties"],
             &format!("{above}.NAME"),
-            page,
+            reference,
         );
+    }
+    if schema["properties"]
+        .as_object()
+        .is_some_and(|it| it.len() > 1)
+    {
+        let key = format!("{}{}", schema["properties"], schema["required"]);
+        if let Some((file, path)) = reference.listed.get(&key) {
+            let file = if *file == reference.file {
+                String::new()
+            } else {
+                format!(" in `{file}`")
+            };
+            return writeln!(
+                reference.page,
+                "| `{above}.*` |  | The fields of `{path}`{file}. |"
+            )
+            .unwrap();
+        }
+        reference
+            .listed
+            .insert(key, (reference.file, above.to_owned()));
     }
     let none = Map::new();
     let required = schema["required"].as_array();
@@ -108,8 +142,8 @@ fn list(schema: &Value, above: &str, page: &mut String) {
             write!(meaning, " One of {}.", choices.join(", ")).unwrap();
         }
         let meaning = meaning.replace('|', "\\|").replace('*', "\\*");
-        writeln!(page, "| `{path}` | {default} | {meaning} |").unwrap();
-        list(field, &path, page);
+        writeln!(reference.page, "| `{path}` | {default} | {meaning} |").unwrap();
+        list(field, &path, reference);
     }
 }
 

@@ -55,7 +55,7 @@ Each case sends real traffic, from clients and as crafted frames, through networ
 and a VXLAN device. The cases cover nodes, routers, untrusted sources, pods of this and another tenant, and tenant Services that target
 isolated ports. A case passes if the packet is delivered where it should be, or if exactly the expected drop counter rises. With the
 guard `off`, it drops nothing. The BPF-only modes (`tcx`, `xdp`) run only the cases that BPF can decide: it cannot see Service
-redirects or check the reverse path. The [glossary](../reference/glossary.md) explains the terms.
+redirects or check the reverse path.
 TEXT
         cat <<TEXT
 

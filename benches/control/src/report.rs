@@ -63,7 +63,7 @@ fn body(page: &mut String, record: &Record) -> fmt::Result {
     write!(
         page,
         "Each figure is the median of {rounds} rounds, with the range in parentheses. Every round measures both columns, in alternating order, and ratios are
-computed within a round. The [glossary](../reference/glossary.md) explains the terms.
+computed within a round.
 
 ## A DNS query
 

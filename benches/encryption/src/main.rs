@@ -39,8 +39,7 @@ fn main() -> Result<()> {
     let page = format!("# The cost of encryption
 
 Each figure is the median of {rounds} rounds, with the range in parentheses. Every round measures both variants, in alternating order,
-and ratios are computed within a round. [Encryption in transit](../operator/clusters/encryption.md) describes both mechanisms, and the
-[glossary](../reference/glossary.md) explains the terms.
+and ratios are computed within a round. [Encryption in transit](../operator/clusters/encryption.md) describes both mechanisms.
 
 {tls}
 {tunnel}

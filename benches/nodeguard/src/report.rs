@@ -116,7 +116,6 @@ fn write_paths(text: &mut String, record: &Record) -> fmt::Result {
 
 CPU time of a one-byte round trip on an open TCP connection, in µs: the median, with the range over all rounds in parentheses. The
 ratio is [nodeguard's](../design/nodeguard.md) time divided by that of a plain nftables firewall, which accepts established flows in its first rule.
-The [glossary](../reference/glossary.md) explains the terms.
 
 | Path | No firewall | nftables | nodeguard | Ratio |
 |---|---|---|---|---|")?;

@@ -40,7 +40,6 @@ fn totals(page: &mut String, record: &Record) -> fmt::Result {
         page,
         "Each figure is the CPU time per request with {CONNECTIONS} requests in flight: the median of {} rounds, with the range in parentheses. Every round
 measures all set-ups, in alternating order, and ratios are computed within a round. The peer set-up is built from NGINX and nftables.
-The [glossary](../reference/glossary.md) explains the terms.
 
 The cluster has three workers, and the application has one replica. In the first two rows, the edge proxy may use any worker, as in a real cluster: the router
 [learns which one has the pod](../design/load-balancing.md#pod-placement), and NGINX takes turns. The other rows pin both to one worker. **A peer that is given the same placement
