@@ -31,7 +31,6 @@ NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
 NEEDS_UNPACKING_PEERS="micromamba debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg"
 NEEDS_PEERS="$NEEDS_UNPACKING_PEERS linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
-NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg'
 
 help() {
     cat <<'TEXT'
@@ -151,8 +150,8 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   docs/results/nodeguard-cost.md.
 
   bench encryption
-                  Measure the cost of mutual TLS from router to ingress and of WireGuard beneath VXLAN, each against
-                  plain text. Needs root; about 2 minutes. Writes docs/results/encryption.md.
+                  Measure the cost of mutual TLS from router to ingress against plain text. Needs root; about a minute.
+                  Writes docs/results/encryption.md.
 
   bench broker [ROUNDS]
                   Time an order, up to the first kubectl, against `provisioner apply` of the same cluster. Needs root;
@@ -170,7 +169,7 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   list, time of a health sweep, and memory. About 2 minutes. Prints the first tables of docs/results/broker.md.
 
   results nodeguard
-                  Run the isolation matrix, mutation, flood and boot tests, and write docs/results/nodeguard.md.
+                  Run the isolation matrix, mutation, flood and boot tests, and write target/results/report.md.
                   About 4 minutes after the build.
 
   results registry-drills
@@ -499,7 +498,7 @@ bench() {
         control) shift; bench_in_namespaces control "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS util-linux:taskset" "$@" ;;
         path) shift; bench_in_namespaces path "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS $NEEDS_GUARD" "$@" ;;
         nodeguard) shift; bench_in_namespaces nodeguard "$NEEDS_FIREWALLS" "$@" ;;
-        encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
+        encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
         policies) bench_policies ;;
         volumes) shift; bench_volumes "$@" ;;

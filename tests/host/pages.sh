@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154 # target and the functions are those of ./x
-# `./x results`: pages of docs/results, made of what tests counted. Read by ./x.
+# `./x results`: reports of what tests counted. Read by ./x.
 set -eu
 
 results() {
@@ -82,7 +82,8 @@ network of a host with systemd is up, also after a power loss and with corrupt f
 $(flood_totals 'Changes of a running guard' nodeguard-floods 4 7)
 $(flood_totals 'Boots' nodeguard-boot 3 6)
 TEXT
-    } >docs/results/nodeguard.md
+    } >"$found/report.md"
+    say "the report is in $found/report.md"
 }
 
 # mutation_totals TITLE NAME: one row that sums up a table whose second column is the first failing case, or `none`.
