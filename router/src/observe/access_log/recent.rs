@@ -39,6 +39,8 @@ struct TenantLogs {
     started: u64,
     /// The same for the first of the processes that have handed their records on to this one.
     complete_since: u64,
+    /// Until when the records of the process that this one replaces are awaited.
+    awaited_until: Option<SystemTime>,
     last_sweep: SystemTime,
 }
 
@@ -175,6 +177,7 @@ impl TenantLogs {
             by_tenant: HashMap::new(),
             started: microseconds(now),
             complete_since: microseconds(now),
+            awaited_until: None,
             last_sweep: now,
         }
     }
@@ -239,6 +242,16 @@ impl TenantLogs {
     ) -> (Vec<Record>, RecentRequests) {
         // A router without traffic has not swept.
         self.sweep_if_due(now);
+        // A follower must not move past records that are on their way.
+        if let Some(position) = query.after
+            && self.awaited_until.is_some_and(|it| now < it)
+        {
+            let unchanged = RecentRequests {
+                position,
+                ..RecentRequests::default()
+            };
+            return (Vec::new(), unchanged);
+        }
         // The previous process has taken its last records along.
         let has_restarted = query.after.is_some_and(|it| it < self.complete_since);
         let Some(log) = self.by_tenant.get_mut(tenant.as_bytes()) else {

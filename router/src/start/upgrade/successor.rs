@@ -90,12 +90,7 @@ impl Predecessor {
             listeners.udp.inherit(sockets.collect())?;
         }
         if has_recent_requests && let Some(socket) = channel.receive_sockets()?.pop() {
-            let thread = std::thread::Builder::new().name("upgrade".to_owned());
-            thread.spawn(move || {
-                if let Err(error) = recent::take_over(socket) {
-                    tracing::warn!(%error, "cannot read the tenants' recent requests from the old process");
-                }
-            })?;
+            recent::take_over(socket)?;
         }
         let channel = Mutex::new(channel);
         Ok((

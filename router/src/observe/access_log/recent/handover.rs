@@ -1,7 +1,7 @@
 //! Passes the tenants' recent records to the process that replaces this one, as lines of JSON on a socket.
 //!
-//! Stored records keep their positions, so a reader's cursor stays valid. Until the last of them has arrived, the new process tells
-//! readers that records may be missing. The records of requests that end later follow, and count as new ones.
+//! Stored records keep their positions, so a reader's cursor stays valid. Until the last of them has arrived, no cursor
+//! advances. If they never arrive, readers learn that records are missing. The records of requests that end later follow, and count as new ones.
 
 use std::io::{self, BufReader, BufWriter, Write};
 use std::net::SocketAddr;
@@ -19,6 +19,9 @@ use crate::observe::metrics::ClientProtocol;
 
 /// A new process that does not read must not hold up this one's log.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An old process that does not send must not hold up the tenants' readers.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Present once another process keeps the records.
 static SUCCESSOR: Mutex<Option<BufWriter<UnixStream>>> = Mutex::new(None);
@@ -80,8 +83,20 @@ pub(crate) fn hand_over(socket: UnixStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps the records of the process that this one replaces. Blocks until that has exited.
-pub(crate) fn take_over(socket: UnixStream) -> serde_json::Result<()> {
+/// Keeps the records of the process that this one replaces, on a thread that ends with that process.
+pub(crate) fn take_over(socket: UnixStream) -> io::Result<()> {
+    lock().awaited_until = Some(SystemTime::now() + ARRIVAL_TIMEOUT);
+    let thread = std::thread::Builder::new().name("upgrade".to_owned());
+    thread.spawn(move || {
+        if let Err(error) = receive(socket) {
+            tracing::warn!(%error, "cannot read the tenants' recent requests from the old process");
+        }
+        lock().awaited_until = None;
+    })?;
+    Ok(())
+}
+
+fn receive(socket: UnixStream) -> serde_json::Result<()> {
     let mut reasons = HashSet::new();
     for entry in serde_json::Deserializer::from_reader(BufReader::new(socket)).into_iter() {
         let entry = entry?;
@@ -207,7 +222,7 @@ impl TenantLogs {
                     .hosts
                     .add(counters, now);
             }
-            Entry::Complete { since } => self.complete_since = since,
+            Entry::Complete { since } => (self.complete_since, self.awaited_until) = (since, None),
             Entry::Late(request) => {
                 let record = request.into_record(reasons);
                 self.add(&record, &record.text, now);

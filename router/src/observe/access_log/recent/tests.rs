@@ -211,7 +211,14 @@ fn a_reader_misses_nothing_across_an_upgrade() {
     add(&mut old, "a", "shop.example", 201, start());
     add_cut(&mut old, "a", "shop.example", (202, Some(502)), start());
     add(&mut new, "a", "shop.example", 203, later);
-    assert!(read(&mut new, "a", &query, later).skipped);
+    let timeout = later + Duration::from_secs(1);
+    new.awaited_until = Some(timeout);
+    let early = read(&mut new, "a", &query, later);
+    assert_eq!(
+        (early.requests.len(), Some(early.position), early.skipped),
+        (0, query.after, false)
+    );
+    assert!(read(&mut new, "a", &query, timeout).skipped);
     let complete = Entry::Complete {
         since: old.complete_since,
     };
