@@ -23,7 +23,7 @@ conda_forge() (
         die "micromamba could not install ${directory##*/}: see its error above"
     for package; do
         # micromamba has compared the download with the sum that it records here.
-        grep -q "\"sha256\": \"${package#*:}\"" "$work/prefix/conda-meta/$(echo "${package%:*}" | tr = -).json" ||
+        grep -q "\"sha256\": \"${package#*:}\"" "$work/prefix/conda-meta/$(echo "${package%:*}" | tr '=' -).json" ||
             die "${package%:*} does not have the pinned SHA-256: check your conda mirror"
     done
     # shellcheck disable=SC2086 # a pattern

@@ -107,7 +107,7 @@ oldest_scenarios() {
 # Prints the commit that a run would prove, or nothing if the files or the bundle under test are not that commit's.
 commit_under_test() {
     [ -z "${GATEHOUSE_TEST_BUNDLE-}" ] || return 0
-    changes=$(uncommitted_changes) || return 0
+    changes=$(uncommitted_changes .) || return 0
     [ -n "$changes" ] || git rev-parse --short=12 HEAD
 }
 
@@ -142,7 +142,7 @@ record_outcomes() {
 
 # Tags HEAD with the version of Cargo.toml.
 release() {
-    [ -z "$(uncommitted_changes)" ] || die 'the work tree has uncommitted changes: commit them first'
+    [ -z "$(uncommitted_changes .)" ] || die 'the work tree has uncommitted changes: commit them first'
     unproven=$(scenario_ages | awk '$4 != 0 { print $1 }' | paste -sd ' ')
     [ -z "$unproven" ] ||
         die "these scenarios have not passed on the current product sources: $unproven; run ./x test long --changed HEAD"
