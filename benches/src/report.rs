@@ -63,8 +63,9 @@ fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
         text,
         "\
 The router runs behind its node guard, beside NGINX, HAProxy, Caddy and a proxy built on pingora behind an equivalent nftables
-firewall. Each figure is the median of all rounds, and lower is better. The ratio is the router's cost divided by that of the
-alternative with the lowest median, with its 95 % confidence interval. If that interval includes 1, the run shows no difference.
+firewall. Each figure is the median of all rounds, and lower is better. In each round, the router's cost is divided by that of the
+alternative with the lowest median. The last column is the median of those ratios, so it can differ from the ratio of the medians beside it.
+If its 95 % confidence interval includes 1, the run shows no difference.
 
 | Measurement | Unit | Router | NGINX | HAProxy | pingora | Caddy | Ratio to the best alternative |
 |---|---|---|---|---|---|---|---|"
