@@ -398,11 +398,13 @@ exec_as_root() {
 # What the packages ship, and so what benchmarks and drills measure. A binary built alone gets other features in its dependencies.
 build_shipped() { quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent --bin gatehouse; }
 
+product_version() { sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml; }
+
 packages() {
     # shellcheck disable=SC2086
     set_up rust $NEEDS_BUILD $NEEDS_PACKAGES
     # Each is newer than those of earlier commits.
-    version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)+$(git log -1 --format=%cd.%h --date=format:%Y%m%d%H%M%S)
+    version=$(product_version)+$(git log -1 --format=%cd.%h --date=format:%Y%m%d%H%M%S)
     stage build build_shipped
     stage packages debian/build.sh "$target/release" "$version" "$target/packages/release"
     ls "$target"/packages/release/*.deb

@@ -146,7 +146,7 @@ release() {
     unproven=$(scenario_ages | awk '$4 != 0 { print $1 }' | paste -sd ' ')
     [ -z "$unproven" ] ||
         die "these scenarios have not passed on the current product sources: $unproven; run ./x test long --changed HEAD"
-    version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+    version=$(product_version)
     grep -qxF "## $version" CHANGELOG.md || die "CHANGELOG.md has no heading '## $version': remove '(unreleased)' from it, and commit"
     git tag --annotate --message "Gatehouse $version" "v$version"
     say "tagged v$version"

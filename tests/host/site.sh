@@ -4,7 +4,6 @@ set -eu
 
 site() {
     [ $# = 0 ] || wrong "docs: unknown argument '$1'; the command takes none"
-    # shellcheck disable=SC2086 # a list of words
     set_up micromamba
     stage 'install mdBook' tool mdbook "$MDBOOK"
     stage site build_site "$scratch/book"
