@@ -213,7 +213,7 @@ better. Each row covers several cases and shows the range of their medians. A ca
     }
     writeln!(text, "
 Policy changes are measured with 10 and with 1,000 peers, and a provisioned cluster has at most 105 nodes.
-[Where the time goes](../design/performance.md#the-node-guard) explains the cost of a packet.
+The [design](../design/nodeguard.md#the-cost-of-a-packet) explains the cost of a packet.
 ")
 }
 
