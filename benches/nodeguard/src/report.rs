@@ -26,7 +26,6 @@ pub(crate) fn document(record: &Record) -> String {
         &[
             write_paths,
             write_deny_list,
-            write_dropped_datagrams,
             write_summary,
             write_idle,
             write_method,
@@ -258,8 +257,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
         "\
 - Each firewall has its own node of each type: a network namespace behind a veth pair. Only one receives packets at a time.
   Each of the {rounds} rounds measures all of them, in rotating order.
-- Ratios are computed within a round, so they can differ from the ratio of the medians. A round has no ratio if the alternative's
-  cost, less the benchmark's overhead, is zero or negative.
+- Ratios are computed within a round, so they can differ from the ratio of the medians.
 - Every firewall enforces the same default-deny policy before DNAT. It admits peers, a router to its port, SSH and one exposed port
   from listed sources, replies, DHCP and neighbour discovery.
 - Packets are UDP, 60 bytes over IPv4 and 66 over IPv6, from sources in random order: 8,192 untrusted ones for `drop` (to an isolated

@@ -32,7 +32,7 @@ pub(crate) struct Row {
 pub(crate) fn page(record: &Record) -> String {
     let title = "CPU time from visitor to pod";
     let heading = results::heading(title, record.rounds, &record.machine);
-    results::render(heading, record, &[totals, parts, method])
+    results::render(heading, record, &[totals, method])
 }
 
 fn totals(page: &mut String, record: &Record) -> fmt::Result {
@@ -67,34 +67,6 @@ gains the same**, as the rows for the pod's worker show. The last column compare
             ratio_to(&row.peer),
             ratio_to(&row.plain_firewall)
         )?;
-    }
-    Ok(())
-}
-
-fn parts(page: &mut String, record: &Record) -> fmt::Result {
-    writeln!(
-        page,
-        "
-## By process
-
-A process also pays for its packets' way through the firewalls and tunnels, up to the receiver's socket. \"Other\" is the node guards' daemons, the
-readers of the ingresses' logs, and ksoftirqd.
-
-| Request to | Set-up | Edge proxy, µs | Ingress, µs | Pod, µs | Other, µs |
-|---|---|---|---|---|---|"
-    )?;
-    for row in &record.rows {
-        for (name, costs) in [("Gatehouse", &row.gatehouse), ("Peer", &row.peer)] {
-            writeln!(
-                page,
-                "| {} | {name} | {} | {} | {} | {} |",
-                row.load,
-                microseconds(costs, |it| it.edge),
-                microseconds(costs, |it| it.ingress),
-                microseconds(costs, |it| it.pod),
-                microseconds(costs, |it| it.other)
-            )?;
-        }
     }
     Ok(())
 }

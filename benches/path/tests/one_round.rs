@@ -12,5 +12,5 @@ fn one_round_writes_every_row_of_the_path_page() {
     bench.patience(18 * PATIENCE).succeed().unwrap();
     let page = std::fs::read_to_string(out.path().join("path.md")).unwrap();
     assert!(page.contains("**Not for comparison**"), "{page}");
-    assert_eq!(page.matches(" KiB | Gatehouse | ").count(), 6, "{page}");
+    assert_eq!(page.matches(" KiB | ").count(), 6, "{page}");
 }
