@@ -2,7 +2,7 @@
 //!
 //! An older program may come upon what a newer one has stored. It passes over what it does not know, so
 //! that the node's peers get in after an upgrade was taken back. Hence a rule for whoever adds to it: what
-//! format 1 knows of a policy must never let in more than all of it does. Where that cannot be, the format
+//! the previous release knows of a policy must never let in more than all of it does. Where that cannot be, the format
 //! counts up, and older programs shut what is isolated. For that they look for ports whatever the format: an isolated
 //! port always stands in an object of its own, under `port`.
 
@@ -13,24 +13,21 @@ use std::path::{Path, PathBuf};
 
 use config::guard::Protocol;
 use daemon::files::Replacement;
+use daemon::stored::{Migration, Migrations};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use crate::policy::{GuardedPort, Owner, Policy};
 
 /// The file in the state folder.
 const FILE: &str = "policy.json";
 
-/// Counts up when what is stored changes its meaning. A newer one than ours is not understood.
-const FORMAT: u32 = 4;
-
-/// The format of a policy with `to` in `expose`, but without a deny list, which older programs would ignore.
-const DESTINATIONS_FORMAT: u32 = 3;
-
-/// The format of a policy with `inbound`, but without `to` in `expose`, which older programs would ignore.
-const INBOUND_FORMAT: u32 = 2;
-
-/// The format of a policy without `inbound`, which older programs enforce in full.
-const FIRST_FORMAT: u32 = 1;
+/// The formats of a policy. A newer one is not understood.
+const MIGRATIONS: Migrations = Migrations(&[
+    Migration::Adds("`inbound`"),
+    Migration::Adds("`to` in `inbound.expose`"),
+    Migration::Adds("`inbound.deny_list`"),
+]);
 
 /// No file of this kind is longer; what is longer is not read into memory.
 const MAX_BYTES: u64 = 64 << 20;
@@ -63,9 +60,9 @@ pub enum StateError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct Stored<P> {
     format: u32,
-    policy: Policy,
+    policy: P,
 }
 
 /// An isolated port as any format has it.
@@ -109,15 +106,10 @@ impl Store {
             return Err(damaged(format!("it is too large ({size} bytes)")));
         }
         let bytes = fs::read(&path).map_err(io)?;
-        let stored: Stored =
+        let Stored::<&RawValue> { format, policy } =
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
-        if !(FIRST_FORMAT..=FORMAT).contains(&stored.format) {
-            return Err(damaged(format!(
-                "it has format {}, expected {FIRST_FORMAT} to {FORMAT}",
-                stored.format
-            )));
-        }
-        Ok(Some(stored.policy))
+        let policy = MIGRATIONS.decode(format, policy.get().as_bytes());
+        policy.map(Some).map_err(|error| damaged(error.to_string()))
     }
 
     /// Every isolated port that the file names, whatever else may be wrong with it: what was shut once is not opened
@@ -149,13 +141,8 @@ impl Store {
     pub fn save(&self, policy: &Policy) -> Result<(), StateError> {
         let path = self.folder.join(FILE);
         let stored = Stored {
-            format: match &policy.inbound {
-                None => FIRST_FORMAT,
-                Some(it) if !it.deny_list.is_empty() => FORMAT,
-                Some(it) if it.expose.iter().all(|entry| entry.to.is_empty()) => INBOUND_FORMAT,
-                Some(_) => DESTINATIONS_FORMAT,
-            },
-            policy: policy.clone(),
+            format: MIGRATIONS.newest(),
+            policy,
         };
         let save = || -> io::Result<()> {
             if !self.folder.is_dir() {
@@ -204,7 +191,7 @@ mod tests {
         let file = folder.path().join(FILE);
         let text = fs::read_to_string(&file).unwrap();
         let newer = text
-            .replace("\"format\": 1,", "\"format\": 1, \"by\": \"2.0\",")
+            .replace("\"format\": 4,", "\"format\": 4, \"by\": \"2.0\",")
             .replace("\"cluster\":", "\"zones\": [], \"cluster\":")
             .replace("\"port\":", "\"rate\": 7, \"port\":");
         assert!(newer.matches("rate").count() > 5 && newer.contains("zones"));
@@ -229,7 +216,7 @@ mod tests {
         let text = fs::read_to_string(&file).unwrap();
         let cut = text.find("\"nodes\": {").unwrap();
         for other in [
-            text.replace("\"format\": 1", "\"format\": 2"),
+            text.replace("\"format\": 4", "\"format\": 2"),
             text.replace("\"ports\"", "\"doors\""),
             text[..cut].to_owned(),
         ] {
@@ -256,7 +243,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         let text = fs::read_to_string(&file).unwrap();
         for (damage, says) in [
-            (text.replace("\"format\": 1", "\"format\": 5"), "format 5"),
+            (text.replace("\"format\": 4", "\"format\": 5"), "format 5"),
             (text[..text.len() / 2].to_owned(), "EOF"),
             (String::new(), "EOF"),
         ] {

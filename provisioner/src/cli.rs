@@ -253,6 +253,7 @@ pub fn main(version: &'static str) -> ExitCode {
         Command::Host(command) => return command.run(),
         command => {
             deletion::set_fallback_log(|line| output::complain(&format!("{line}\n")));
+            daemon::stored::set_fallback_log(|line| output::complain(&format!("{line}\n")));
             execute(command, Scope::Cluster)
         }
     };

@@ -17,6 +17,7 @@ pub mod process;
 pub mod prometheus;
 pub mod script;
 pub mod status_page;
+pub mod stored;
 pub mod timestamp;
 pub mod token_bucket;
 pub mod watch;

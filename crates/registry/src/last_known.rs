@@ -286,6 +286,9 @@ mod tests {
         }
     }
 
+    const ROUTE: &str =
+        r#"{"restricted_endpoints":["10.0.0.1:1"],"allow":[],"format":4,"policy":{}}"#;
+
     #[tokio::test]
     async fn what_is_written_is_read() {
         let folder = tempfile::tempdir().unwrap();
@@ -293,7 +296,7 @@ mod tests {
         assert_eq!(last_known.load(), None);
         let route = record(
             "route/gro.x.a/acme/w1",
-            r#"{"endpoints":["10.0.0.1:1"],"tls":{"server_name":"a.x.org","trust":"system"}}"#,
+            r#"{"restricted_endpoints":["10.0.0.1:1"],"tls":{"server_name":"a.x.org","trust":"system"},"allow":[],"format":4,"policy":{}}"#,
         );
         let tickets = record("ticket/secrets", r#"{"epochs":[]}"#);
         let id = KeyValue {
@@ -327,7 +330,7 @@ mod tests {
         let count = 2 * SLICE + 1;
         let routes = (0..count).map(|number| {
             let key = format!("route/gro.x.{number:05}/acme/w1");
-            record(&key, r#"{"endpoints":["10.0.0.1:1"]}"#)
+            record(&key, ROUTE)
         });
         let routes: Vec<KeyValue> = routes.collect();
         let (registry, folder) = registry(9, &routes).await;
@@ -340,7 +343,7 @@ mod tests {
     async fn what_is_not_whole_is_none() {
         let records = ["a", "b"].map(|name| {
             let key = format!("route/gro.x.{name}/acme/w1");
-            record(&key, r#"{"endpoints":["10.0.0.1:1"]}"#)
+            record(&key, ROUTE)
         });
         let (registry, folder) = registry(7, &records).await;
         write(folder.path(), &registry).unwrap();
@@ -355,7 +358,7 @@ mod tests {
     #[tokio::test]
     async fn what_a_newer_version_wrote_down_is_taken_as_far_as_it_is_understood() {
         let key = |name: &str| format!("route/gro.x.{name}/acme/w1");
-        let records = ["a", "b"].map(|name| record(&key(name), r#"{"endpoints":["10.0.0.1:1"]}"#));
+        let records = ["a", "b"].map(|name| record(&key(name), ROUTE));
         let (registry, folder) = registry(7, &records).await;
         write(folder.path(), &registry).unwrap();
         let file = folder.path().join(NAME);

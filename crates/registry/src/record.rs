@@ -49,12 +49,19 @@ fn format_of(value: &[u8]) -> u64 {
     serde_json::from_slice::<Head>(value).map_or(1, |head| head.format)
 }
 
+/// Options that cannot all be read allow no client.
+fn options_or_closed(stored: Option<serde_json::Value>) -> RoutePolicy {
+    stored.map_or_else(RoutePolicy::default, |it| {
+        RoutePolicy::from_json(&it).unwrap_or_else(|_| RoutePolicy::allowing(&[]))
+    })
+}
+
 /// What one source (an instance's registrar, or a call of the API) adds to a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct RouteSource {
     /// Where requests go; at least one.
-    #[serde(alias = "restricted_endpoints", alias = "mutual_tls_endpoints")]
+    #[serde(rename = "restricted_endpoints")]
     pub endpoints: Vec<SocketAddr>,
     /// What is spoken towards them.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -236,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_newer_record_is_read_as_far_as_it_is_understood() {
-        let newer = r#"{"format":5,"zone":7,"endpoints":["10.0.0.1:1"],"protocol":"http2",
+        let newer = r#"{"format":5,"zone":7,"restricted_endpoints":["10.0.0.1:1"],"protocol":"http2",
             "tls":{"server_name":"a","trust":"system","alpn":["h2"]},
             "check":{"path":"/","interval":5,"timeout":2,"failures":3,"status":[200]}}"#;
         let read: RouteSource = serde_json::from_str(newer).unwrap();

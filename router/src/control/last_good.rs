@@ -139,8 +139,9 @@ impl LastGood {
 
     /// The saved addresses of DNS names; none if they cannot be read.
     pub(super) fn addresses(&self) -> Addresses {
-        let json = fs::read(self.folder.join(ADDRESSES)).unwrap_or_default();
-        let saved: HashMap<String, Vec<IpAddr>> = serde_json::from_slice(&json).unwrap_or_default();
+        let consequence = "endpoints with DNS names wait for the resolver";
+        let saved = daemon::stored::read_or_report(&self.folder.join(ADDRESSES), consequence);
+        let saved: HashMap<String, Vec<IpAddr>> = saved.unwrap_or_default();
         saved
             .into_iter()
             .filter_map(|(name, it)| Some((HostName::parse(&name).ok()?, it)))

@@ -229,8 +229,8 @@ fn a_policy_of_another_format_leaves_what_was_ever_shut_shut() {
     for entry in fs::read_dir(state).unwrap() {
         let path = entry.unwrap().path();
         let text = fs::read_to_string(&path).unwrap();
-        let other = text.replacen("\"format\":1", "\"format\":99", 1);
-        let other = other.replacen("\"format\": 1", "\"format\": 99", 1);
+        let other = text.replacen("\"format\":4", "\"format\":99", 1);
+        let other = other.replacen("\"format\": 4", "\"format\": 99", 1);
         changed += usize::from(other != text);
         fs::write(&path, other).unwrap();
     }

@@ -10,7 +10,7 @@ use super::volume::{ClaimRecord, Image, ROOT};
 
 /// `None` if the record is missing or damaged. The controller then writes it again.
 pub(super) fn read(image: &Image) -> Option<Box<ClaimRecord>> {
-    serde_json::from_slice(&fs::read(path(image)).ok()?).ok()
+    daemon::stored::read_or_report(path(image).as_ref(), "it is written again from its claim")
 }
 
 pub(super) fn write(image: &Image, claim: &ClaimRecord) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Records in the store: their keys, their format, and transactions over them.
 
+use daemon::stored::{DecodeError, Migration, Migrations};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -8,10 +9,12 @@ use store::{Committed, KeyValue, LeaseId, Listing, Put, Range, Revision, Store, 
 use crate::model::record::Cluster;
 use crate::model::rejection::Rejection;
 
-/// The format of every record. A broker neither reads nor overwrites a record of a newer one.
-///
-/// Formats 2 and 3 each add fields with defaults.
-const FORMAT: u32 = 3;
+/// The formats of every record. A broker neither reads nor overwrites a record of a newer one.
+const MIGRATIONS: Migrations = Migrations(&[
+    Migration::Adds("the space, the shared settings, and each backup's keys and size"),
+    Migration::Adds("restore points, kept hosts and credentials"),
+]);
+const FORMAT: u32 = MIGRATIONS.newest();
 
 /// The keys. Account and cluster names hold no slash, so the text after them needs no escaping.
 pub(crate) mod keys {
@@ -131,10 +134,11 @@ pub(crate) fn decode_value<T: DeserializeOwned>(
     let corrupt = |cause| DatabaseError::Corrupt { key: key(), cause };
     let Envelope::<&RawValue> { format, record } =
         serde_json::from_slice(value).map_err(corrupt)?;
-    if !(1..=FORMAT).contains(&format) {
-        return Err(DatabaseError::Format { key: key(), format });
-    }
-    serde_json::from_str(record.get()).map_err(corrupt)
+    let decoded = MIGRATIONS.decode(format, record.get().as_bytes());
+    decoded.map_err(|error| match error {
+        DecodeError::Format { .. } => DatabaseError::Format { key: key(), format },
+        DecodeError::Corrupt(cause) => corrupt(cause),
+    })
 }
 
 /// The calls that a [`Transaction`] makes to its store. The simulation implements them in memory.

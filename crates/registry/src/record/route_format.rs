@@ -1,116 +1,113 @@
-//! How a [`RouteSource`] is written, so that an older router never serves it with less protection.
+//! How a [`RouteSource`] is stored, so that an older router never serves it with less protection.
 //!
-//! Format 2 adds `weights`, which format 1 may ignore, and `passthrough` and `allow`, which it may not. A record with one
-//! of those two has its endpoints in `restricted_endpoints`. It then lacks a field that format 1 requires, and is left out.
-//! Format 3 adds `tls.client_certificate`, and hides such endpoints from both in `mutual_tls_endpoints`.
-//!
-//! Format 4 has all options in `policy`, beside an empty `allow`. A router that cannot read all of `policy` goes by
-//! `allow`, and rejects every client. Hiding the record would not do: the route's other sources, or a wildcard, would
-//! serve the name without the restriction. A new option therefore needs no new format.
+//! All options are in `policy`. A router that cannot read all of them rejects every client. Hiding the record would not do: the route's
+//! other sources, or a wildcard, would serve the name without the restriction. A new option therefore needs no new format.
 
-use config::net::IpRange;
 use config::route::RoutePolicy;
-use serde::ser::Error as _;
+use daemon::stored::{Migration, Migrations};
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::{RouteSource, format_of};
 
-const FORMAT: u64 = 4;
+const MIGRATIONS: Migrations = Migrations(&[
+    Migration::Adds("`weights`, `passthrough` and `allow`"),
+    Migration::Adds("`tls.client_certificate`"),
+    Migration::Rewrites(gather_policy),
+]);
+
+/// Up to format 3, the only option is `allow`, and the name of the endpoints' field depends on the route's protections.
+fn gather_policy(record: &mut Value) {
+    let Some(fields) = record.as_object_mut() else {
+        return;
+    };
+    if let Some(endpoints) = fields
+        .remove("endpoints")
+        .or_else(|| fields.remove("mutual_tls_endpoints"))
+    {
+        fields.insert("restricted_endpoints".to_owned(), endpoints);
+    }
+    if let Some(allow) = fields.remove("allow").filter(|it| !it.is_null()) {
+        fields.insert("policy".to_owned(), json!({"allow": allow}));
+    }
+}
 
 impl RouteSource {
     /// As [`super::is_newer`], for the record of a route.
     #[must_use]
     pub fn is_newer(value: &[u8]) -> bool {
-        let policy = serde_json::from_slice::<StoredPolicy>(value)
-            .ok()
-            .and_then(|it| it.policy);
-        format_of(value) > FORMAT || policy.is_some_and(|it| RoutePolicy::from_json(&it).is_err())
+        #[derive(Deserialize)]
+        struct Stored {
+            policy: Value,
+        }
+        let stored = serde_json::from_slice::<Stored>(value);
+        format_of(value) > MIGRATIONS.newest().into()
+            || stored.is_ok_and(|it| RoutePolicy::from_json(&it.policy).is_err())
     }
 }
 
-#[derive(Deserialize)]
-struct StoredPolicy {
-    allow: Option<Vec<IpRange>>,
-    policy: Option<Value>,
-}
-
-fn needs_format_4(policy: &RoutePolicy) -> bool {
-    !policy.is_empty() && policy.entries().any(|(name, _)| name != "allow")
-}
-
-/// Writes [`RouteSource::policy`].
+/// Writes [`RouteSource::policy`], with the format.
 pub(super) fn serialize<S: Serializer>(policy: &RoutePolicy, output: S) -> Result<S::Ok, S::Error> {
-    match needs_format_4(policy) {
-        true => json!({"allow": [], "policy": policy}).serialize(output),
-        false => policy.serialize(output),
-    }
+    // A router that is older than `policy` goes by `allow`.
+    json!({"format": MIGRATIONS.newest(), "allow": [], "policy": policy}).serialize(output)
 }
 
 /// Reads [`RouteSource::policy`].
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<RoutePolicy, D::Error> {
-    let stored = StoredPolicy::deserialize(input)?;
-    Ok(match (stored.policy, stored.allow) {
-        (Some(policy), _) => {
-            RoutePolicy::from_json(&policy).unwrap_or_else(|_| RoutePolicy::allowing(&[]))
-        }
-        (None, Some(allow)) => RoutePolicy::allowing(&allow),
-        (None, None) => RoutePolicy::default(),
-    })
+    #[derive(Deserialize)]
+    struct Stored {
+        policy: Option<Value>,
+    }
+    Ok(super::options_or_closed(Stored::deserialize(input)?.policy))
 }
 
 // `Self::serialize` and `Self::deserialize` below are the derived functions: see `remote = "Self"`.
 impl Serialize for RouteSource {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (format, field) = if needs_format_4(&self.policy) {
-            (4, "restricted_endpoints")
-        } else if self.tls.as_ref().is_some_and(|it| it.client_certificate) {
-            (3, "mutual_tls_endpoints")
-        } else if self.passthrough || !self.policy.is_empty() {
-            (2, "restricted_endpoints")
-        } else if !self.weights.is_empty() {
-            (2, "endpoints")
-        } else {
-            return Self::serialize(self, serializer);
-        };
-        let record = Self::serialize(self, serde_json::value::Serializer);
-        let mut record = record.map_err(S::Error::custom)?;
-        record["format"] = format.into();
-        if let Some(endpoints) = record.as_object_mut().and_then(|it| it.remove("endpoints")) {
-            record[field] = endpoints;
-        }
-        record.serialize(serializer)
+        Self::serialize(self, serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for RouteSource {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::deserialize(deserializer)
+        let mut record = Value::deserialize(deserializer)?;
+        let format = u32::deserialize(&record["format"]).unwrap_or(1);
+        MIGRATIONS.apply(format, &mut record);
+        Self::deserialize(&record).map_err(D::Error::custom)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::is_newer;
 
     #[test]
-    fn only_records_that_are_safe_to_serve_have_the_field_that_format_1_requires() {
-        for (mut record, is_served, is_format_2) in [
-            (json!({}), true, false),
-            (json!({"weights": {"10.0.0.1:1": 3}}), true, true),
-            (json!({"passthrough": true}), false, true),
-            (json!({"allow": ["10.0.0.0/8"]}), false, true),
+    fn every_format_is_read_and_the_newest_is_written() {
+        let (endpoints, allow) = (json!(["10.0.0.1:1"]), json!(["10.0.0.0/8"]));
+        let restricted = json!({"allow": allow});
+        for (stored, policy) in [
+            (json!({"endpoints": endpoints}), &json!({})),
+            (
+                json!({"format": 2, "restricted_endpoints": endpoints, "allow": allow}),
+                &restricted,
+            ),
+            (
+                json!({"format": 3, "mutual_tls_endpoints": endpoints, "allow": allow}),
+                &restricted,
+            ),
         ] {
-            record["endpoints"] = json!(["10.0.0.1:1"]);
-            let source: RouteSource = serde_json::from_value(record).unwrap();
-            let written = serde_json::to_vec(&source).unwrap();
-            let stored: Value = serde_json::from_slice(&written).unwrap();
-            assert_eq!(stored.get("endpoints").is_some(), is_served, "{stored}");
-            assert_eq!(is_newer(&written), is_format_2, "{stored}");
-            assert!(!RouteSource::is_newer(&written));
-            let read: RouteSource = serde_json::from_slice(&written).unwrap();
-            assert_eq!(read, source);
+            let source: RouteSource = serde_json::from_value(stored).unwrap();
+            let written = json!(source);
+            assert_eq!(
+                written,
+                json!({"format": 4, "restricted_endpoints": endpoints, "allow": [], "policy": policy})
+            );
+            assert!(!RouteSource::is_newer(written.to_string().as_bytes()));
+            assert_eq!(
+                serde_json::from_value::<RouteSource>(written).unwrap(),
+                source
+            );
         }
         assert!(RouteSource::is_newer(br#"{"format":5}"#));
     }
@@ -129,19 +126,5 @@ mod tests {
         let source: RouteSource = serde_json::from_value(stored).unwrap();
         let last_known: RouteSource = serde_json::from_value(json!(source)).unwrap();
         assert_eq!(last_known.policy, RoutePolicy::allowing(&[]));
-    }
-
-    #[test]
-    fn older_routers_find_no_endpoint_that_needs_a_client_certificate() {
-        let tls = json!({"server_name": "a", "trust": "system", "client_certificate": true});
-        let record = json!({"endpoints": ["10.0.0.1:1"], "allow": ["10.0.0.0/8"], "tls": tls});
-        let source: RouteSource = serde_json::from_value(record).unwrap();
-        let stored = serde_json::to_value(&source).unwrap();
-        assert_eq!(stored["format"], 3);
-        assert!(stored["endpoints"].is_null() && stored["restricted_endpoints"].is_null());
-        assert_eq!(
-            serde_json::from_value::<RouteSource>(stored).unwrap(),
-            source
-        );
     }
 }

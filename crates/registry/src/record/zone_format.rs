@@ -1,15 +1,15 @@
 //! How a [`Zone`]'s options are written.
 //!
-//! Format 2 adds `options`. An older router does not enforce them, and neither replaces the zone nor evicts its routes.
-//! Hiding the zone from it would reject the tenant's announcements. A router that cannot read an option rejects every client.
+//! A router that cannot read an option rejects every client. Hiding the zone from it would reject the tenant's announcements.
 
 use config::route::RoutePolicy;
+use daemon::stored::{Migration, Migrations};
 use serde::{Deserialize, Deserializer, Serialize as _, Serializer};
 use serde_json::{Value, json};
 
 use super::{Zone, format_of};
 
-const FORMAT: u64 = 2;
+const MIGRATIONS: Migrations = Migrations(&[Migration::Adds("`options`")]);
 
 #[derive(Deserialize)]
 struct Stored {
@@ -23,7 +23,8 @@ impl Zone {
         let options = serde_json::from_slice(value)
             .ok()
             .and_then(|it: Stored| it.options);
-        format_of(value) > FORMAT || options.is_some_and(|it| RoutePolicy::from_json(&it).is_err())
+        format_of(value) > MIGRATIONS.newest().into()
+            || options.is_some_and(|it| RoutePolicy::from_json(&it).is_err())
     }
 }
 
@@ -31,17 +32,13 @@ pub(super) fn serialize<S: Serializer>(
     options: &RoutePolicy,
     output: S,
 ) -> Result<S::Ok, S::Error> {
-    match options.is_empty() {
-        true => json!({}).serialize(output),
-        false => json!({"format": FORMAT, "options": options}).serialize(output),
-    }
+    json!({"format": MIGRATIONS.newest(), "options": options}).serialize(output)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<RoutePolicy, D::Error> {
-    let Some(options) = Stored::deserialize(input)?.options else {
-        return Ok(RoutePolicy::default());
-    };
-    Ok(RoutePolicy::from_json(&options).unwrap_or_else(|_| RoutePolicy::allowing(&[])))
+    Ok(super::options_or_closed(
+        Stored::deserialize(input)?.options,
+    ))
 }
 
 #[cfg(test)]
@@ -49,8 +46,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_zone_with_options_has_format_2_and_an_unknown_option_allows_no_client() {
-        let plain = json!({"addresses": ["10.0.0.0/8"]});
+    fn a_zone_is_written_in_format_2_and_an_unknown_option_allows_no_client() {
+        let first: Zone = serde_json::from_value(json!({"addresses": ["10.0.0.0/8"]})).unwrap();
+        let plain = json!({"addresses": ["10.0.0.0/8"], "format": 2, "options": {}});
+        assert_eq!(json!(first), plain);
         let mut restricted =
             json!({"addresses": ["10.0.0.0/8"], "format": 2, "options": {"deny": ["10.0.0.1"]}});
         for stored in [&plain, &restricted] {

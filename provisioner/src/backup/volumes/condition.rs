@@ -1,8 +1,6 @@
 //! What is known about the health of a directory's repositories.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -35,14 +33,9 @@ pub(super) struct Condition {
 
 impl Condition {
     pub(super) fn read(directory: &Path, repository: &str) -> Self {
-        let file = file(directory, repository);
-        let condition = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        condition.unwrap_or_else(|error| {
-            if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(file = %file.display(), %error, "cannot read the state of a repository, so its checks start again");
-            }
-            Self::default()
-        })
+        let consequence = "the repository's checks start again";
+        daemon::stored::read_or_report(&file(directory, repository), consequence)
+            .unwrap_or_default()
     }
 
     pub(super) fn save(&self, directory: &Path, repository: &str) -> Result<()> {

@@ -4,7 +4,6 @@
 //! that the restore replaced. A later restore to one of those points, or to the undo point, brings their history back.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use agent::storage::volume::{Location, Store};
@@ -55,8 +54,8 @@ pub(crate) fn add(
 
 impl Restores {
     pub(super) fn read(directory: &Path) -> Self {
-        let bytes = fs::read(file(directory)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        let consequence = "no restore point counts as superseded by an earlier restore";
+        daemon::stored::read_or_report(&file(directory), consequence).unwrap_or_default()
     }
 
     /// The first restore that replaced the data that a claim had at this location and time, unless it was undone. Pure.

@@ -75,8 +75,10 @@ pub(crate) fn run() -> Result<()> {
         .with_context(|| format!("{SETTINGS} is damaged: run `provisioner platform apply`"))?;
     let own = settings.hosts.iter().find(|it| it.name == settings.host);
     let own = own.with_context(|| format!("{SETTINGS} lacks this host"))?;
-    let saved = fs::read(State::path()).ok();
-    let saved: Option<State> = saved.and_then(|it| serde_json::from_slice(&it).ok());
+    let saved: Option<State> = daemon::stored::read_or_report(
+        State::path().as_ref(),
+        "the schedule of updates starts again",
+    );
     let mut state = saved.clone().unwrap_or_else(|| State::new(clock::now()));
     if Schedule::new(settings.window, PLATFORM_WINDOW).is_none() {
         // A failure of updates that are now declined is history.

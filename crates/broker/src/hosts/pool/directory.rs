@@ -11,12 +11,14 @@ use config::broker::Program;
 use config::pool::PoolFile;
 use config::router::RegistryStore;
 use daemon::files::{self, ReadProblem, Replacement};
+use daemon::stored::DecodeError;
 use nix::libc::O_NOFOLLOW;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use super::PoolError;
 use super::etcd::SharedLeases;
-use super::leases::{FORMAT, Leases, Record, RunningHook};
+use super::leases::{FORMAT, Leases, MIGRATIONS, Record, RunningHook};
 use crate::model::clock::{self, Millis};
 
 /// Covers the grace period of a hook's timeout, and the difference between two hosts' clocks.
@@ -252,15 +254,18 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Leases, String> {
     struct Header {
         format: u32,
     }
-    let corrupt = |error| format!("is corrupt ({error}): {RECOVERY}");
-    let Header { format } = serde_json::from_slice(bytes).map_err(corrupt)?;
+    let corrupt = |error: DecodeError| format!("is corrupt ({error}): {RECOVERY}");
+    let Header { format } = serde_json::from_slice(bytes).map_err(|it| corrupt(it.into()))?;
     if !(1..=FORMAT).contains(&format) {
         return Err(format!(
             "has format {format}, but this version reads format {FORMAT}: upgrade the provisioner"
         ));
     }
-    let stored: Stored<Vec<Record>> = serde_json::from_slice(bytes).map_err(corrupt)?;
-    Ok(Leases(stored.hosts))
+    let stored: Stored<Vec<&RawValue>> =
+        serde_json::from_slice(bytes).map_err(|it| corrupt(it.into()))?;
+    let hosts = stored.hosts.iter();
+    let records = hosts.map(|it| MIGRATIONS.decode::<Record>(format, it.get().as_bytes()));
+    Ok(Leases(records.collect::<Result<_, _>>().map_err(corrupt)?))
 }
 
 /// What root creates here belongs to the parent directory's owner, so an operator's command does not lock the broker out.

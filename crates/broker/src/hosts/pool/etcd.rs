@@ -8,7 +8,7 @@ use store::{Committed, MOST_CHANGES, Put, Range, Revision, Store, StoreError, Tr
 use tokio::runtime::Runtime;
 
 use super::PoolError;
-use super::leases::{FORMAT, Leases, Record};
+use super::leases::{FORMAT, Leases, MIGRATIONS, Record};
 
 /// Holds [`FORMAT`]. An import writes it last, so hosts without it are incomplete.
 const HEADER: &str = "format";
@@ -100,14 +100,14 @@ impl Stored {
         let Some(format) = self.values.get(HEADER) else {
             return Ok(None);
         };
-        if !serde_json::from_slice::<u32>(format).is_ok_and(|it| it <= FORMAT) {
+        let Ok(format @ 1..=FORMAT) = serde_json::from_slice(format) else {
             return Err(PoolError::Storage(
                 "the leases in etcd have a newer format: upgrade the provisioner".to_owned(),
             ));
-        }
+        };
         let hosts = self.values.iter().filter(|it| it.0.starts_with(HOSTS));
         let records = hosts.map(|(key, value)| {
-            serde_json::from_slice::<Record>(value).map_err(|it| {
+            MIGRATIONS.decode::<Record>(format, value).map_err(|it| {
                 PoolError::Storage(format!("the lease {key:?} in etcd is corrupt: {it}"))
             })
         });

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use config::cluster::Ssh;
 use config::plans::Size;
 use config::pool::PoolHost;
+use daemon::stored::{Migration, Migrations};
 use serde::{Deserialize, Serialize};
 
 use super::PoolError;
@@ -20,8 +21,12 @@ use super::known_hosts::KnownHosts;
 use crate::hosts::provider::{Acquire, Condition, Host, Listed, Release};
 use crate::model::clock::Millis;
 
-/// Format 1 lacks `released`, and format 2 `seen_keys` and `hook`.
-pub(super) const FORMAT: u32 = 3;
+/// The formats of a [`Record`].
+pub(super) const MIGRATIONS: Migrations = Migrations(&[
+    Migration::Adds("`released`"),
+    Migration::Adds("`seen_keys` and `hook`"),
+]);
+pub(super) const FORMAT: u32 = MIGRATIONS.newest();
 /// How the stored reason of a host starts that failed a preflight check. No tenant has had access to it.
 const UNFIT: &str = "unfit: ";
 const MAX_REASON_CHARS: usize = 500;
