@@ -183,8 +183,6 @@ Environment:
   GATEHOUSE_KUBE_DIR, GATEHOUSE_KUBE_PREVIOUS_DIR, GATEHOUSE_KUBE_DOCKER_DIR
                            Directories with Kubernetes binaries to use in place of the three downloads
   GATEHOUSE_TEST_BUNDLE    Absolute path of a bundle to use in the cluster tests
-  GATEHOUSE_FIRST_RELEASE  Directory with the first release's three binaries, for the takeover scenario (default: built
-                           once from the git history)
 TEXT
 }
 

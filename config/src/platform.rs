@@ -114,16 +114,6 @@ impl PlatformSpec {
         reader::read(text, file)
     }
 
-    /// Whether it uses OpenStack, zones or large plans, which the brokers of 0.2.0 reject.
-    #[must_use]
-    pub fn needs_current_host_provider(&self) -> bool {
-        let mut pool = self.pool.iter().flat_map(|pool| &pool.value.hosts);
-        let mut plans = self.catalog.value.plans.iter();
-        self.openstack.is_some()
-            || pool.any(|host| host.zone.is_some())
-            || plans.any(|plan| plan.masters > 3 || plan.max_workers > 5)
-    }
-
     /// Whether one disk would have the only copy of the clusters' backups, although the file does not say `backups: none`.
     #[must_use]
     pub fn needs_backup_choice(&self) -> bool {
@@ -243,7 +233,7 @@ impl Mapping for PlatformSpec {
         let registry_from = f.optional(
             "registry_from",
             "Addresses or CIDR ranges that may reach the route registry on port 8444, besides the edge hosts and the pool's hosts. \
-             Default: private addresses; on a platform that 0.2.0 (`9c1b885`) installed, any address.",
+             Default: private addresses, unless the port is already open to any address.",
             list(ip_range()).of_length(0..=1000),
         );
         let deny = f.defaulted(

@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(DefaultDeny, NetworkPolicy, EdgeRole, DenyList, SafeDefaults);
+linking::declare_release!();
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

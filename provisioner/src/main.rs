@@ -4,26 +4,7 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(
-    Oidc,
-    Renewal,
-    Platform,
-    VolumeSnapshots,
-    VolumeQuota,
-    SafeDefaults,
-    EgressProxy,
-    Generation,
-    Unbind,
-    Replication,
-    IngressGuard,
-    SecretsSerial,
-    LoginOptions,
-    BrokerTokens,
-    HostZones,
-    Patches,
-    ProviderAdoption,
-    BackupCopies
-);
+linking::declare_release!();
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

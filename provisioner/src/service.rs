@@ -37,7 +37,6 @@ use config::cluster::{ClusterSpec, JWT_AUTHENTICATORS_SINCE, Registry};
 use config::plans::Plan;
 use config::pool::PoolFile;
 use deletion::{Expiry, Reason};
-use linking::capability::Capability;
 use registry_client::Proof;
 
 pub(crate) use self::first_boot::CloudInit;
@@ -115,11 +114,12 @@ impl Driver for Provisioner {
         let bundle =
             bundle.map_err(|error| Failure::new(FailureKind::Invalid, error.to_string()))?;
         let has_item = |name| bundle.item(name).is_some();
-        let agent = agent::binary::NAME;
+        let is_installable = bundle.release() != agent::release::GatehouseRelease::Unsupported;
         Ok(ReleaseFeatures {
+            is_installable,
             verifies_tokens: release.kubernetes.minor >= JWT_AUTHENTICATORS_SINCE
-                && has_item(agent)
-                && !bundle.binary_lacks(agent, Capability::BrokerTokens),
+                && has_item(agent::binary::NAME)
+                && is_installable,
             has_gateway: gateway::ADDON.items().all(has_item),
         })
     }

@@ -104,7 +104,7 @@ enum Command {
     /// fails to start, the old one keeps serving and this command prints the reason. Run it as root
     /// or as the router's user.
     ///
-    /// Exit codes: 0 upgraded, 1 failed, 3 no running router supports binary upgrades.
+    /// Exit codes: 0 upgraded, 1 failed, 3 no router is running.
     Upgrade(upgrade::UpgradeArgs),
     /// Renew automatic certificates now
     ///

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-linking::capabilities!(MutualTls, Http3, Postgres, TcpPorts, NameServer);
+linking::declare_release!();
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

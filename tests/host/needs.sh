@@ -2,13 +2,6 @@
 # What tests, the cluster demo and the playground need, by name, and how each need is met. Read by ./x.
 set -eu
 
-# The commit whose clusters, backups and commands have to keep working.
-FIRST_RELEASE=370a32f
-# The last release without default deny, mutual TLS and WireGuard.
-UNISOLATED_RELEASE=43e6068
-# The first release with `provisioner platform`.
-PLATFORM_RELEASE=9c1b885
-
 # The release that users upgrade from.
 last_release() { awk '/^[0-9a-f]/ { commit = $1 } END { print commit }' "$root/tests/released/releases.txt"; }
 
@@ -26,10 +19,7 @@ prepare() {
     # shellcheck disable=SC2086
     stage downloads download $needs
     case " $needs " in *' second-guard '*) stage 'second node guard' build_other_nodeguard ;; esac
-    case " $needs " in *' first-release '*) stage 'first release' build_first_release ;; esac
-    case " $needs " in *' unisolated-release '*) stage 'release without isolation' build_release "$UNISOLATED_RELEASE" ;; esac
-    case " $needs " in *' platform-release '*) stage 'released platform' build_release "$PLATFORM_RELEASE" provisioner-agent ;; esac
-    case " $needs " in *' last-release '*) stage 'last release' build_release "$(last_release)" provisioner-agent gatehouse ;; esac
+    case " $needs " in *' last-release '*) stage 'last release' build_release "$(last_release)" ;; esac
     case " $needs " in *' debs '*) stage 'two versions of each package' build_packages_to_upgrade ;; esac
 }
 
@@ -60,7 +50,7 @@ packages_for() {
             qemu-*) echo "$NEEDS_QEMU" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
             benches) echo "$NEEDS_BENCHES $NEEDS_UNPACKING_PEERS $NEEDS_EDGE $NEEDS_GUARD chromium:chromium" ;;
-            *-release) echo git:git ;;
+            last-release) echo git:git ;;
             debs) echo "$NEEDS_PACKAGES" ;;
             schemathesis | checkov | lexicon) echo 'python3-venv:/usr/lib/python3*/ensurepip/__main__.py' ;;
             *:*) echo "$need" ;;
@@ -123,16 +113,7 @@ build_other_nodeguard() {
             --target-dir "$target/other"
 }
 
-# The directory with the first release's programs. GATEHOUSE_FIRST_RELEASE names one that is built already.
-first_release() { echo "${GATEHOUSE_FIRST_RELEASE:-$cache/release-$FIRST_RELEASE}"; }
-
-build_first_release() {
-    [ ! -x "$(first_release)/provisioner" ] || return 0
-    [ -z "${GATEHOUSE_FIRST_RELEASE-}" ] || { echo "x: GATEHOUSE_FIRST_RELEASE: $(first_release) has no provisioner binary"; return 1; }
-    build_release "$FIRST_RELEASE"
-}
-
-# build_release COMMIT [BINARY...]: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
+# build_release COMMIT: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
 build_release() (
     release=$cache/release-$1 work=$target/release-$1
     [ ! -x "$release/provisioner" ] || return 0
@@ -142,8 +123,7 @@ build_release() (
     rm -rf "$work" "$release.partial"
     mkdir -p "$work/source" "$release.partial" && copy_libraries "$work" || return
     git archive "$1" | tar --extract --directory "$work/source" && cd "$work/source" || return
-    shift
-    set -- provisioner router nodeguard "$@"
+    set -- provisioner provisioner-agent router nodeguard gatehouse
     # This checkout's profile replaces the release's, so that the libraries fit. The test gives them the same features.
     sed -i '/^\[profile\.dev\]/,$d' Cargo.toml && sed -n '/^\[profile\.dev\]/,$p' "$root/Cargo.toml" >>Cargo.toml || return
     export CARGO_INCREMENTAL=0

@@ -238,8 +238,7 @@ nextest() {
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_PROVISIONER_AGENT="$programs/provisioner-agent" GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
-        GATEHOUSE_FIRST_RELEASE="$(first_release)" GATEHOUSE_UNISOLATED_RELEASE="$cache/release-$UNISOLATED_RELEASE" \
-        GATEHOUSE_PLATFORM_RELEASE="$cache/release-$PLATFORM_RELEASE" GATEHOUSE_LAST_RELEASE="$cache/release-$(last_release)" \
+        GATEHOUSE_LAST_RELEASE="$cache/release-$(last_release)" \
         GATEHOUSE_MAY_UNSHARE="$(unshare --net ip link set lo up 2>/dev/null && echo yes)" \
         GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" GATEHOUSE_PROMTOOL="$target/promtool" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \

@@ -95,7 +95,7 @@ impl Cluster {
             images: &BTreeMap::new(),
             peers: &render::peers(&self.spec),
             old_vxlan_port: None,
-            isolation: Some(Isolation::settled(InboundMode::Enforce, true)),
+            isolation: Isolation::settled(InboundMode::Enforce, true),
             ssh: provisioner::model::render::SshServer::default(),
             name_servers: &[],
             kubelet_config: None,

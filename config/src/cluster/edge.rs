@@ -58,7 +58,7 @@ declare_mapping! {
         /// The route *-apps-NAME.ZONE, to the ingress controller.
         pub apps: EdgeRoute = defaulted(mapping::<EdgeRoute>(), json!({})),
         /// Mutual TLS from the routers to the ingress. `false`: plain HTTP. `true`: do not wait for routers that cannot be
-        /// asked. Default: on, once every router is known to support it.
+        /// asked. Default: on, if every router can be asked.
         pub mutual_tls: Option<bool> = optional(Boolean),
     }
     check(f) {

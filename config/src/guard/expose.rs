@@ -105,12 +105,6 @@ impl Expose {
             )
     }
 
-    /// Whether it has only what node guards up to 0.2 understand.
-    #[must_use]
-    pub fn is_basic(&self) -> bool {
-        !self.ports.is_empty() && self.to.is_empty() && self.track.is_none()
-    }
-
     /// The error if a destination overlaps one of a cluster's pod and Service ranges.
     pub(crate) fn conflict(&self, closed: &[IpRange]) -> Option<InvalidValue> {
         let range = closed

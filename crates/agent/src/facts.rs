@@ -13,6 +13,7 @@ pub use self::system::{Condition, SysctlSetting, System};
 use crate::call::Call;
 use crate::component::Authority;
 use crate::layout;
+use crate::release::GatehouseRelease;
 
 /// Who listens on a port without being a process: the kernel itself, or a program that ends at this moment.
 pub const KERNEL: &str = "the kernel";
@@ -133,6 +134,9 @@ pub struct Machine {
     /// How busy it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
+    /// The newest release among the Gatehouse binaries that are installed. A binary that is no longer used may be older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<GatehouseRelease>,
 }
 
 /// The counters from which a machine's load is computed.

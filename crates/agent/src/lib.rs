@@ -16,6 +16,7 @@ pub mod sha256;
 
 mod kube_api;
 pub mod layout;
+pub mod release;
 pub mod tunnel;
 
 mod controller;

@@ -260,6 +260,8 @@ pub type BackupRepair = Arc<dyn Fn() + Send + Sync>;
 /// The optional parts of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReleaseFeatures {
+    /// Whether this provisioner can install its Gatehouse binaries.
+    pub is_installable: bool,
     /// Whether its API servers can verify the broker's tokens.
     pub verifies_tokens: bool,
     /// Whether it has the add-on for the Gateway API.
@@ -270,6 +272,7 @@ impl Default for ReleaseFeatures {
     /// What is safe to assume about an unknown release: tokens are bindings, and no order is refused.
     fn default() -> Self {
         Self {
+            is_installable: true,
             verifies_tokens: false,
             has_gateway: true,
         }

@@ -51,6 +51,7 @@ pub(crate) fn at(now: Millis) -> Situation<'static> {
     static POLICY: LazyLock<Policy> = LazyLock::new(|| Policy {
         config: config().into(),
         releases: vec![release("1.35.0")],
+        unsupported: Vec::new(),
         settings: Settings {
             build: String::new(),
             shared: plans().cluster,

@@ -68,7 +68,14 @@ impl Broker {
         store: Store,
     ) -> Self {
         let (keys, retired_keys) = key.fingerprints();
+        let is_unsupported = |it: &&Release| driver.features(it).is_ok_and(|it| !it.is_installable);
         let policy = Policy {
+            unsupported: plans
+                .releases
+                .iter()
+                .filter(is_unsupported)
+                .cloned()
+                .collect(),
             config: Arc::clone(&config),
             releases: plans.releases.clone(),
             settings: Settings {

@@ -5,7 +5,7 @@
 //! `-Ctarget-feature=+crt-static` gives the same result, but a package cannot set it: it needs `RUSTFLAGS` and `--target` on
 //! every `cargo install`.
 
-pub mod capability;
+pub mod release;
 
 use std::path::PathBuf;
 use std::{env, fs, io};

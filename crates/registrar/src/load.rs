@@ -181,7 +181,6 @@ fn announced(announcement: Announcement) -> Result<Wanted, ConfigErrors> {
             passthrough,
             proxy_protocol,
             policy: announcement.policy,
-            // An older registry rejects the field.
             weight: Some(announcement.weight).filter(|it| *it != 1),
         },
         check: announcement.check,

@@ -194,7 +194,7 @@ impl Client {
         self.json(question, MAX_ANSWER, DEADLINE).await
     }
 
-    /// A tenant's TCP ports. A registry that is too old for them responds with 404.
+    /// A tenant's TCP ports.
     pub async fn ports(&self, tenant: &str) -> Result<Ports, ClientError> {
         let question = plain(Method::GET, format!("/v1/ports/{}", encoded(tenant)));
         self.json(question, MAX_ANSWER, DEADLINE).await

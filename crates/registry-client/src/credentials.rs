@@ -219,7 +219,6 @@ fn bearer(file: &Path) -> Result<HeaderValue, ClientError> {
     let text = config::document::decode_lossy(&text);
     let token = text.trim();
     BearerToken::parse(token).map_err(|error| wrong(file, error))?;
-    // As it was handed out: an older registry knows no other text of it.
     let mut value = HeaderValue::try_from(format!("Bearer {token}"))
         .expect("letters, digits and underscores can stand in a field");
     // Keeps it out of debug output.

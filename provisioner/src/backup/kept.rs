@@ -18,7 +18,7 @@ use crate::host::site::Site;
 
 const SNAPSHOT: &str = "/var/lib/etcd/before-change.db";
 /// The snapshot's manifest and keys. Without this file there is no kept snapshot.
-pub(crate) const DESCRIPTION: &str = "/var/lib/etcd/before-change.db.json";
+const DESCRIPTION: &str = "/var/lib/etcd/before-change.db.json";
 /// While any master has this file, the kept snapshot is not replaced.
 pub(crate) const IN_PROGRESS: &str = "/var/lib/gatehouse/change-in-progress";
 

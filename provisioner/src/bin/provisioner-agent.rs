@@ -4,18 +4,7 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(
-    Oidc,
-    Renewal,
-    VolumeSnapshots,
-    VolumeQuota,
-    SafeDefaults,
-    EgressProxy,
-    IngressGuard,
-    TcpPorts,
-    BrokerTokens,
-    BackupCopies
-);
+linking::declare_release!();
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

@@ -108,10 +108,6 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         .then_some("`components.linkerd` is off")
         .or(denied_apps);
     let no_guard = (!components.nodeguard).then_some("`components.nodeguard` is off");
-    let no_default_deny = no_guard.or(fixture
-        .stack
-        .has_old_binaries
-        .then_some("the bundle's node guard is too old for default deny"));
     let no_policy = (!fixture.stack.network_policy).then_some("`networks.policies` is off");
     let no_metrics = (!metrics_server::ADDON.is_enabled(spec, fixture.stack))
         .then_some("`addons.metrics-server` is off, or the bundle lacks it");
@@ -139,7 +135,7 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         ("guard", no_guard, &guard::closed_ports),
         (
             "neighbour",
-            no_default_deny,
+            no_guard,
             &neighbour::reaches_only_what_is_listed,
         ),
     ];

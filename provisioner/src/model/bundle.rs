@@ -4,7 +4,6 @@
 //! official releases, and [`create`] out of those that somebody has downloaded.
 
 mod archive;
-mod capabilities;
 mod checked;
 mod create;
 pub(crate) mod image;
@@ -23,6 +22,7 @@ use std::fmt;
 use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 
+use agent::release::{BINARIES, GatehouseRelease};
 use agent::sha256;
 use anyhow::Context as _;
 pub(crate) use checked::Checked;
@@ -127,6 +127,15 @@ impl Bundle {
             .iter()
             .map(|item| (item.component.clone(), item.version.clone()))
             .collect()
+    }
+
+    /// The release of its oldest Gatehouse binary. One that is missing or unreadable is reported elsewhere.
+    pub(crate) fn release(&self) -> GatehouseRelease {
+        let binaries = BINARIES
+            .iter()
+            .filter_map(|it| self.reader(self.item(it)?).ok());
+        let oldest = binaries.map(GatehouseRelease::of).min();
+        oldest.unwrap_or(GatehouseRelease::Current)
     }
 
     /// Items that are images, and the reference under which containers use each.

@@ -93,8 +93,8 @@ pub struct Context<'a> {
     pub peers: &'a [Peer],
     /// The VXLAN port that hosts use now, while it differs from the one in `spec`.
     pub old_vxlan_port: Option<u16>,
-    /// Default deny and WireGuard. `None` if the bundle's binaries have neither.
-    pub isolation: Option<Isolation>,
+    /// Default deny and WireGuard.
+    pub isolation: Isolation,
     /// What is known of the host's SSH server.
     pub ssh: SshServer<'a>,
     /// The host's upstream name servers.
@@ -115,7 +115,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     fn stage(&self) -> Stage {
-        self.isolation.map_or(Stage::Off, |it| it.stage)
+        self.isolation.stage
     }
 }
 

@@ -12,6 +12,7 @@ pub mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent::release::GatehouseRelease;
 use config::cluster::{ClusterSpec, IngressController, Runtime, Version};
 use config::roles::Role;
 pub use flags::knows;
@@ -32,8 +33,6 @@ pub struct Stack {
     pub runtime: Runtime,
     /// Ingress controllers of the workers. The first one gets the requests.
     pub ingress: Vec<IngressController>,
-    /// The controllers that keep their pods of 0.2.0, because no other change replaces those pods.
-    pub old_ingress_pods: Vec<IngressController>,
     /// How routers reach the ingress.
     pub mutual_tls: mutual_tls::MutualTls,
     /// Whether there is a service mesh.
@@ -42,29 +41,14 @@ pub struct Stack {
     pub versions: BTreeMap<String, String>,
     /// The SHA-256 of the bundle's images, by item.
     pub image_digests: BTreeMap<String, String>,
-    /// Whether the bundle's Gatehouse binaries predate default deny, mutual TLS and WireGuard, and would reject their fields.
-    pub has_old_binaries: bool,
-    /// Whether the bundle's node guard can enforce NetworkPolicies.
-    pub supports_network_policy: bool,
-    /// Whether it does.
+    /// The release of the bundle's Gatehouse binaries. The features and defaults that this release adds wait for its bundle, so that
+    /// they reach a cluster in its upgrade.
+    pub release: GatehouseRelease,
+    /// Whether the node guards enforce NetworkPolicies.
     pub network_policy: bool,
-    /// Whether the node guard has the edge role, and the `expose` settings that came with it.
-    pub supports_edge_role: bool,
-    /// Whether the bundle's binaries have snapshots of volumes, restore points and the class without backups.
-    pub supports_volume_snapshots: bool,
-    /// Whether the bundle's agent enforces the backup quota on claims, and unmounts volumes at a shutdown.
-    pub supports_volume_quota: bool,
-    /// Whether the bundle has [`SafeDefaults`](linking::capability::Capability::SafeDefaults).
-    pub has_safe_defaults: bool,
     /// Whether the API servers run without a default Pod Security level, and keep their binary.
     pub keeps_api_servers: bool,
-    /// Whether the bundle's agent has the proxy for an API server's outgoing connections.
-    pub supports_egress_proxy: bool,
-    /// Whether it has the loop that closes Ingresses.
-    pub supports_ingress_guard: bool,
-    /// Whether it renews the cluster's certificates.
-    pub supports_renewal: bool,
-    /// Whether it has the controller and the relay for LoadBalancer Services.
+    /// Whether the bundle has the controller and the relay for LoadBalancer Services, which only the separate agent contains.
     pub supports_load_balancers: bool,
     /// Whether they run. That also takes routers with TCP ports, and mutual TLS.
     pub load_balancers: bool,
@@ -93,21 +77,12 @@ impl Stack {
             kubernetes: spec.version,
             runtime: spec.runtime.unwrap_or(preferred),
             ingress: ingress::choose(spec, versions, None),
-            old_ingress_pods: Vec::new(),
             mutual_tls: mutual_tls::MutualTls::default(),
             linkerd: spec.components.linkerd,
             versions: versions.clone(),
             image_digests: BTreeMap::new(),
-            has_old_binaries: false,
-            supports_network_policy: true,
-            supports_edge_role: true,
-            supports_volume_snapshots: true,
-            supports_volume_quota: true,
-            has_safe_defaults: true,
+            release: GatehouseRelease::Current,
             keeps_api_servers: false,
-            supports_egress_proxy: true,
-            supports_ingress_guard: true,
-            supports_renewal: true,
             supports_load_balancers: true,
             load_balancers: false,
             copies_backups: false,
@@ -131,11 +106,11 @@ impl Stack {
         TABLE
             .iter()
             .filter(move |part| part.belongs(spec, self.runtime, role))
-            .filter(|part| !part.name.starts_with("renewal") || self.supports_renewal)
+            .filter(|part| !part.name.starts_with("renewal") || self.release.is_current())
             .filter(|part| part.name != "storage" || self.has_storage())
             .filter(|part| part.name != "network-policy" || self.network_policy)
-            .filter(|part| part.name != "pod-addresses" || self.has_safe_defaults)
-            .filter(|part| part.name != "egress-proxy" || self.filters_egress(spec))
+            .filter(|part| part.name != "pod-addresses" || self.release.is_current())
+            .filter(|part| part.name != "egress-proxy" || filters_egress(spec))
             .filter(|part| part.name != "ingress-guard" || self.guards_ingresses())
             .filter(|part| {
                 !["tcp-relay", "load-balancer"].contains(&part.name) || self.load_balancers
@@ -145,13 +120,7 @@ impl Stack {
     /// Whether the masters close Ingresses that would bypass a protection. ingress-nginx merges them instead.
     #[must_use]
     pub fn guards_ingresses(&self) -> bool {
-        self.supports_ingress_guard && self.ingress.contains(&IngressController::F5)
-    }
-
-    /// Whether the API servers connect through the egress proxy. On a single host the tenant is root anyway.
-    #[must_use]
-    pub fn filters_egress(&self, spec: &ClusterSpec) -> bool {
-        self.supports_egress_proxy && !spec.workers.is_empty()
+        self.ingress.contains(&IngressController::F5)
     }
 
     /// The item that runs the load balancers and the WireGuard daemon: the agent, or `provisioner` in a bundle without one.
@@ -166,7 +135,7 @@ impl Stack {
     /// Whether claims get volumes on demand. A bundle without restic could not back them up.
     #[must_use]
     pub fn has_storage(&self) -> bool {
-        self.versions.contains_key("restic") && !self.has_old_binaries
+        self.versions.contains_key("restic")
     }
 
     /// Whether kube-proxy runs `conntrack`.
@@ -210,6 +179,11 @@ impl Stack {
             .chain(["kubectl"])
             .collect()
     }
+}
+
+/// Whether the API servers connect through the egress proxy. On a single host the tenant is root anyway.
+pub(crate) fn filters_egress(spec: &ClusterSpec) -> bool {
+    !spec.workers.is_empty()
 }
 
 /// From etcd 3.6 on, `etcdctl` can neither inspect nor restore a snapshot.

@@ -120,6 +120,16 @@ pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Call> {
     queries
 }
 
+/// The files of a master's records that exist, and cannot be parsed.
+pub(crate) fn damaged_records(facts: &Facts) -> impl Iterator<Item = String> {
+    let has_damaged_hosts =
+        facts.answer(records::QUERY).is_some() && facts.json::<Records>(records::QUERY).is_none();
+    let hosts = has_damaged_hosts.then(records::path);
+    hosts
+        .into_iter()
+        .chain(mutual_tls::is_record_damaged(facts).then(|| mutual_tls::RECORD.to_owned()))
+}
+
 /// Those that [`ClusterState::is_up`] and [`ClusterState::bound_claims`] need.
 pub(crate) fn removal_queries() -> BTreeMap<String, Call> {
     let mut queries = etcd::questions();

@@ -60,9 +60,9 @@ pub fn move_volume(
                 return Err(Error::Invalid(format!(
                     "{claim} has a class without backups, so it needs no snapshots"
                 )));
-            } else if !inventory.has_btrfs || !wanted.stack.supports_volume_snapshots {
+            } else if !inventory.has_btrfs {
                 return Err(Error::Invalid(format!(
-                    "{node} cannot hold volumes with snapshots: its operator must install btrfs-progs, and apply a current bundle"
+                    "{node} cannot hold volumes with snapshots: its operator must install btrfs-progs"
                 )));
             }
             volumes.retain(|it| it.is_backed_up() && !inventory.has_snapshots(&it.location));

@@ -197,7 +197,7 @@ pub fn back_up(
             archive::write(output, &recipients.0, &header, it)
         })
     })?;
-    // Without a quorum, or with an older broker, the backup only goes unreported.
+    // Without a quorum, the backup only goes unreported.
     let taken = daemon::timestamp::unix_seconds(now).to_string();
     let _ = site.run(
         &host,

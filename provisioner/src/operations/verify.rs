@@ -49,7 +49,7 @@ fn recorded_stack(wanted: &Wanted, site: &Site<'_>) -> Stack {
         serde_json::from_str(&site.run(it, &["cat", mutual_tls::RECORD], "").ok()?).ok()
     });
     Stack {
-        network_policy: network_policy::is_enabled(&wanted.spec, &wanted.stack, records.as_ref()),
+        network_policy: network_policy::is_enabled(&wanted.spec, records.as_ref()),
         mutual_tls: mutual_tls.unwrap_or_default(),
         ..wanted.stack_of(ingress::ask_current(site).ok().flatten())
     }

@@ -44,7 +44,7 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
                 .push(Step::new(phase, host, what, reason, Action::Stop(unit)));
         }
         let unit = renewal::unit(seen.role);
-        if !view.stack.supports_renewal && seen.facts.runs_own(unit) {
+        if !view.stack.release.is_current() && seen.facts.runs_own(unit) {
             let (host, what) = (&seen.host.name, "stop renewing certificates");
             let reason = "the bundle's Gatehouse binaries are too old for it";
             plan.steps

@@ -30,7 +30,7 @@ use crate::model::state::etcd::{Alarm, Member};
 pub(crate) const ACCOUNTS: &str = "3";
 
 /// Paths that [`plan`] looks at.
-pub(crate) const PATHS: [&str; 5] = [DATA, WAL, MEMBER, kept::DESCRIPTION, kept::IN_PROGRESS];
+pub(crate) const PATHS: [&str; 4] = [DATA, WAL, MEMBER, kept::IN_PROGRESS];
 
 /// Whether etcd is there and does not answer: its members are stopped, or most of them are lost.
 #[must_use]

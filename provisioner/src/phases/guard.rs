@@ -61,11 +61,7 @@ fn update(phase: Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
         }
         (_, fault) => fault.is_some(),
     };
-    if may_cut_ssh
-        && view
-            .isolation
-            .is_some_and(|it| it.firewall == InboundMode::Enforce)
-    {
+    if may_cut_ssh && view.isolation.firewall == InboundMode::Enforce {
         let reason = "the node guard rolls back a change that blocks it";
         plan.steps.push(Step::new(
             phase,
@@ -90,7 +86,7 @@ pub(crate) fn confirm(site: &Site<'_>, host: &str) -> Result<()> {
         .map(drop)
 }
 
-/// Asks the routers for the addresses from which they connect to the hosts. One that is down or too old reports none.
+/// Asks the routers for the addresses from which they connect to the hosts. One that is down reports none.
 pub(crate) fn router_sources(site: &Site<'_>) -> BTreeMap<IpAddr, String> {
     let Some(edge) = &site.edge else {
         return BTreeMap::new();

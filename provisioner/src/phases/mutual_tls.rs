@@ -42,7 +42,6 @@ impl Routers {
         Self(
             edge.ask_each(async |client| match report(client, site.spec).await {
                 Ok(router) => router,
-                Err(error) if error.problem().is_some_and(|it| it.status == 404) => Router::TooOld,
                 Err(error) => Router::Unknown(error.to_string()),
             }),
         )

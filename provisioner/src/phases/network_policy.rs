@@ -9,7 +9,6 @@ use config::cluster::ClusterSpec;
 use super::{Phase, addons};
 use crate::model::kube::{self, Selection, Summary};
 use crate::model::plan::{Action, Change, ClusterPart, Plan, Step, View};
-use crate::model::problem::{Code, Problem};
 use crate::model::render::addons::network_policies::MANIFEST;
 use crate::model::render::network_policy::{NAME, UNIT, removal};
 use crate::model::render::{Context, MANAGED, nodeguard};
@@ -30,18 +29,18 @@ pub(crate) fn is_wanted(
     let recorded: Option<Records> = facts.values().find_map(|it| it.json(records::QUERY));
     let mut masters = spec.masters.iter().filter_map(|it| facts.get(&it.name));
     let policies = masters.find_map(|it| tenants_policies().parse(it.answer(POLICIES)?));
-    let catches_up = stack.has_safe_defaults && policies.is_some_and(|it| it.is_empty());
-    is_enabled(spec, stack, recorded.as_ref().filter(|_| !catches_up))
+    let catches_up = stack.release.is_current() && policies.is_some_and(|it| it.is_empty());
+    is_enabled(spec, recorded.as_ref().filter(|_| !catches_up))
 }
 
 /// The file's setting, or else the cluster's. A new cluster has it on.
-pub(crate) fn is_enabled(spec: &ClusterSpec, stack: &Stack, recorded: Option<&Records>) -> bool {
+pub(crate) fn is_enabled(spec: &ClusterSpec, recorded: Option<&Records>) -> bool {
     spec.components.nodeguard
         && spec
             .networks
             .policies
             .or(recorded.map(|it| it.network_policy))
-            .unwrap_or(stack.supports_network_policy)
+            .unwrap_or(true)
 }
 
 pub(crate) fn queries(context: &Context<'_>) -> impl Iterator<Item = (String, Call)> {
@@ -59,15 +58,6 @@ pub(crate) fn queries(context: &Context<'_>) -> impl Iterator<Item = (String, Ca
 
 fn tenants_policies() -> Selection<Summary> {
     kube::names("networkpolicies.networking.k8s.io").label(&MANAGED.replace('=', "!="))
-}
-
-/// An older binary could neither update nor remove the rules, which would leave new pods without a network.
-pub(crate) fn problem(view: &View<'_>) -> Option<Problem> {
-    let is_needed = view.stack.network_policy || view.workers().any(|it| it.facts.runs_own(UNIT));
-    let what = "its node guard cannot enforce NetworkPolicies: create a new bundle, or \
-        first apply `networks.policies: false` with the installed one";
-    (is_needed && !view.stack.supports_network_policy)
-        .then(|| Code::Bundle.at("the bundle", true, what))
 }
 
 /// The steps before those of the workers, which install the daemon.

@@ -75,10 +75,10 @@ fn plan_hosts(phase: Phase, view: &View<'_>, plan: &mut Plan) {
 
 fn tunnel_peers(view: &View<'_>, seen: &Seen<'_>) -> Option<Component> {
     let mut context = view.context(seen);
-    context.isolation = Some(Isolation {
+    context.isolation = Isolation {
         stage: tunnel(seen.facts)?.stage,
         ..isolation::current(view)?
-    });
+    };
     let Component {
         mut files, ready, ..
     } = render::wireguard::component(&context)?;

@@ -51,13 +51,7 @@ pub(crate) const RUN_MARKER: &str = "/var/lib/gatehouse/platform-run.json";
 
 /// What each master is asked, by name.
 pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
-    let files = [
-        Record::PATH,
-        KNOWN_HOSTS,
-        SSH_KEY,
-        RUN_MARKER,
-        unrevoked::PATH,
-    ];
+    let files = [Record::PATH, KNOWN_HOSTS, RUN_MARKER, unrevoked::PATH];
     let files = files.map(|path| (path.to_owned(), Call::File(path.to_owned())));
     let shell = |script: String| Call::Command(vec!["sh".to_owned(), "-c".to_owned(), script]);
     let checks = [
@@ -260,7 +254,7 @@ impl Planner<'_> {
             .view
             .masters()
             .any(|it| it.facts.answer(ROUTER_ROLES).is_some_and(has_role));
-        if !exists && self.platform().has_shared_broker() {
+        if !exists && self.platform().has_etcd {
             let (what, reason) = (
                 "add the routers' etcd user",
                 "they must not reach the broker's records",
@@ -382,7 +376,7 @@ impl Planner<'_> {
         // The first apply with a bundle that knows the brokers' addresses upgrades an earlier release.
         let is_upgrade = !platform.record.routers.is_empty()
             && platform.record.brokers.is_empty()
-            && platform.source.has_broker_addresses;
+            && platform.source.release.is_current();
         if is_upgrade && platform.source.spec.pool.is_some() {
             let (what, reason) = (
                 "switch off SSH passwords on the pool's hosts",

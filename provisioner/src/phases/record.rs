@@ -71,7 +71,7 @@ fn kept(view: &View<'_>) -> BTreeMap<String, String> {
 /// The minor release that all API servers have reached; while they are upgraded that is the older one. `None`: nobody knows.
 #[must_use]
 pub(crate) fn reached(view: &View<'_>) -> Option<u16> {
-    // 0.2.0 recorded one on edge hosts too.
+    // The records of edge hosts may have one too.
     if !view.runs_kubernetes() {
         return None;
     }
@@ -222,7 +222,7 @@ fn records(view: &View<'_>, besides: &[Record]) -> Records {
     Records {
         hosts,
         kept,
-        isolation: view.isolation,
+        isolation: Some(view.isolation),
         network_policy: view.stack.network_policy,
         domains: view
             .stack

@@ -347,7 +347,7 @@ pub(crate) fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
     set_owner(edge, tenant, None)
 }
 
-/// Sets or removes the owner whose share of the routers a cluster uses. A registry that is too old for owners has none.
+/// Sets or removes the owner whose share of the routers a cluster uses.
 ///
 /// # Errors
 /// If the registry refuses or cannot be reached.

@@ -32,7 +32,8 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
             Action::WireGuard(change),
         )
     };
-    let Some(isolation) = view.isolation.filter(|it| it.stage != Stage::Off) else {
+    let isolation = view.isolation;
+    if isolation.stage == Stage::Off {
         let installed = view.hosts.iter().filter(|it| it.facts.has_own(UNIT));
         plan.steps.extend(installed.map(|it| {
             step(
@@ -44,7 +45,7 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
             )
         }));
         return;
-    };
+    }
     plan_settings(phase, view, plan);
     let known = known_keys(view);
     let new = view.hosts.iter().filter(|it| tunnel(it.facts).is_none());
@@ -87,9 +88,9 @@ pub(super) fn plan_settings(phase: Phase, view: &View<'_>, plan: &mut Plan) {
         let first = plan.steps.len();
         plan.component(phase, view, seen, component);
         for step in &mut plan.steps[first..] {
-            let stage = view.isolation.map(|it| it.stage);
-            if tunnel(seen.facts).map(|it| it.stage) != stage {
-                step.reasons.extend(stage.map(|it| purpose(it).to_owned()));
+            let stage = view.isolation.stage;
+            if tunnel(seen.facts).map(|it| it.stage) != Some(stage) {
+                step.reasons.push(purpose(stage).to_owned());
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::installers;
 use crate::model::plan::{Seen, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::render;
-use crate::model::state::records;
+use crate::model::state::{self, records};
 use crate::phases;
 
 /// Everything that is wrong. `now_ms` is the clock here when the hosts were asked.
@@ -36,6 +36,14 @@ pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         host::machine(seen, now_ms, &mut wrong);
         host::taken_ports(view, seen, &mut wrong);
         switched_off(view, seen, &mut wrong);
+        for file in state::damaged_records(seen.facts) {
+            wrong(
+                false,
+                format!(
+                    "{file} is damaged, so the next apply writes it again from what the hosts report"
+                ),
+            );
+        }
     }
     problems.extend(etcd::problems(view));
     problems.extend(workloads::silent_api(view));

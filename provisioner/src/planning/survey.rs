@@ -17,10 +17,10 @@ use agent::call::Call;
 use agent::facts::{Facts, Query};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
-use anyhow::{Context as _, Result, bail};
+use agent::release::{GatehouseRelease, PREVIOUS_VERSION};
+use anyhow::{Context as _, Result, bail, ensure};
 use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
-use linking::capability::Capability;
 use serde_json::Value;
 pub(crate) use sick_workers::Assessment;
 
@@ -36,7 +36,6 @@ use crate::model::pki;
 use crate::model::plan::{Action, ClusterPart, Plan, Step, View, ViewPart, isolation, view};
 use crate::model::problem::{Code, Owner, Problem};
 use crate::model::render::backup::RECIPIENTS;
-use crate::model::render::ingress::old_pods;
 use crate::model::render::platform::Source;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
@@ -151,13 +150,11 @@ impl Wanted {
             pull_ca: pull_ca.transpose()?.unwrap_or_default(),
         };
         let mut wanted = Self::with_texts(spec, texts, bundle)?;
-        let lacks_copies = |binary| wanted.bundle.binary_lacks(binary, Capability::BackupCopies);
-        wanted.stack.copies_backups = wanted.spec.backup.is_some()
-            && manager != Manager::Broker
-            && !lacks_copies("provisioner")
-            && !lacks_copies(wanted.stack.agent());
+        let is_current = wanted.stack.release.is_current();
+        wanted.stack.copies_backups =
+            wanted.spec.backup.is_some() && manager != Manager::Broker && is_current;
         wanted.generated_key = generated_key;
-        if !wanted.stack.has_safe_defaults
+        if !is_current
             && let Ok(Value::Object(mut fields)) = serde_json::from_str(&wanted.texts.cluster)
             && fields.remove("brokers").is_some()
         {
@@ -202,42 +199,16 @@ impl Wanted {
         stack.image_digests = images
             .map(|it| (it.name.clone(), it.sha256.clone()))
             .collect();
-        stack.has_old_binaries = bundle.has_old_binaries();
-        stack.supports_network_policy =
-            !bundle.binary_lacks("nodeguard", Capability::NetworkPolicy);
-        stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
-        stack.supports_volume_snapshots =
-            !bundle.binary_lacks(stack.agent(), Capability::VolumeSnapshots);
-        stack.supports_volume_quota = !bundle.binary_lacks(stack.agent(), Capability::VolumeQuota);
-        stack.has_safe_defaults = [stack.agent(), "nodeguard"]
-            .iter()
-            .all(|it| !bundle.binary_lacks(it, Capability::SafeDefaults));
-        stack.supports_egress_proxy = !bundle.binary_lacks(stack.agent(), Capability::EgressProxy);
-        stack.supports_ingress_guard =
-            !bundle.binary_lacks(stack.agent(), Capability::IngressGuard);
-        stack.supports_renewal = !bundle.binary_lacks(stack.agent(), Capability::Renewal);
-        stack.supports_load_balancers = !bundle.binary_lacks(stack.agent(), Capability::TcpPorts);
-        if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), Capability::Oidc) {
-            bail!(
-                "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",
-                place.display()
-            );
-        }
-        if spec.broker_login.is_some()
-            && bundle.binary_lacks(stack.agent(), Capability::BrokerTokens)
-        {
-            bail!(
-                "the Gatehouse binaries in {} are too old for `broker_login`: create a new bundle",
-                place.display()
-            );
-        }
+        stack.release = bundle.release();
+        stack.supports_load_balancers = stack.agent() == agent::binary::NAME;
         let wanted = Self {
             texts,
             images: bundle.images(),
             ..Self::of(spec, bundle, stack)
         };
         let missing = wanted.missing_items(&wanted.stack);
-        if !missing.is_empty() {
+        // An unsupported bundle is never installed, but catalogs and backups still name it.
+        if !missing.is_empty() && wanted.stack.release != GatehouseRelease::Unsupported {
             bail!(
                 "{} lacks {}",
                 place.display(),
@@ -310,10 +281,7 @@ impl Wanted {
             old_vxlan_port: None,
             platform: None,
             // Whether the cluster has WireGuard is yet to be seen, so hosts are asked as if it had.
-            isolation: Some(Isolation::settled(
-                InboundMode::Enforce,
-                !self.spec.workers.is_empty(),
-            )),
+            isolation: Isolation::settled(InboundMode::Enforce, !self.spec.workers.is_empty()),
             ssh: render::SshServer::default(),
             name_servers: &[],
             kubelet_config: None,
@@ -382,12 +350,7 @@ impl Wanted {
         let facts = &found.facts;
         let current = facts.values().find_map(state::addons::current_of);
         let mut stack = self.stack_of(current.or_else(|| ingress::installed(facts)));
-        let mutual_tls = Decision::new(
-            &self.spec,
-            stack.has_old_binaries,
-            facts,
-            Routers::ask(site),
-        );
+        let mutual_tls = Decision::new(&self.spec, facts, Routers::ask(site));
         stack.mutual_tls.clone_from(&mutual_tls.now);
         stack.load_balancers = stack.supports_load_balancers
             && !stack.mutual_tls.router_ca.is_empty()
@@ -423,14 +386,17 @@ impl Wanted {
         if !isolation::removed_routers(&view).is_empty() {
             cluster.router_sources = guard::router_sources(site);
         }
-        let live = view.cluster.objects.as_deref().unwrap_or_default();
-        let old_pods = old_pods::controllers(view.spec, view.stack, view.images, live);
-        found.stack.old_ingress_pods = old_pods;
         found.part = cluster.into();
         Ok(found)
     }
 
     fn ask(&self, site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<Found> {
+        ensure!(
+            self.stack.release != GatehouseRelease::Unsupported,
+            "the bundle's Gatehouse binaries are older than {PREVIOUS_VERSION}, and cannot be installed: use a bundle from this \
+             release's `provisioner bundle create`. If the hosts still run the old bundle, upgrade them with Gatehouse \
+             {PREVIOUS_VERSION} first"
+        );
         let environment = site.environment;
         let known = inventory::read(&environment.state.inventory(&site.identity))?;
         Ok(Found {
@@ -459,7 +425,6 @@ impl Wanted {
             ViewPart::Cluster(cluster) => volumes::problems(view, cluster),
             ViewPart::Platform(platform) => platform.run.problems.clone(),
         });
-        problems.extend(network_policy::problem(view));
         problems.extend(
             found
                 .domains

@@ -169,7 +169,7 @@ fn an_account_has_thirty_two_requests_in_flight() {
             scope.spawn(move || user.call("PUT", &path, &json!({})));
         }
         until("the account to be refused", || {
-            (status(&flooder) == 503).then_some(())
+            (status(&flooder) == 429).then_some(())
         });
         assert_eq!(status(&account(&broker, QUIET)), 200);
         drop(hook);

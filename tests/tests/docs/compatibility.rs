@@ -94,13 +94,13 @@ fn the_version_is_above_that_of_the_last_release() {
 }
 
 #[test]
-fn every_release_has_a_directory_and_is_in_the_manual() {
-    let page = read("docs/operator/upgrading.md");
+fn every_release_has_a_directory_and_is_in_the_changelog() {
+    let page = read("CHANGELOG.md");
     for (commit, version) in releases() {
         assert!(released::file(commit, "").is_dir(), "{commit}");
         assert!(
-            page.contains(&format!("\n| {version} | `{commit}` |")),
-            "upgrading.md does not list {commit}"
+            page.contains(&format!("\n## {version}")) && page.contains(&format!("`{commit}`")),
+            "CHANGELOG.md does not list {commit}"
         );
     }
 }

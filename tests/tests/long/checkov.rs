@@ -47,7 +47,10 @@ fn commands(version: &str) -> BTreeMap<String, Vec<String>> {
         let components = render::components(&Context {
             old_vxlan_port: None,
             platform: None,
-            isolation: None,
+            isolation: provisioner::isolation::Isolation::settled(
+                config::guard::InboundMode::Enforce,
+                false,
+            ),
             ssh: provisioner::model::render::SshServer::default(),
             name_servers: &[],
             kubelet_config: None,

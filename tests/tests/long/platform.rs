@@ -51,15 +51,6 @@ mod patches {
     }
 }
 
-mod upgrade {
-    use super::*;
-
-    #[test]
-    fn an_upgrade_from_the_released_binaries_loses_no_request() {
-        run(playground(&[]), include_str!("platform/upgrade.sh"));
-    }
-}
-
 mod edits {
     use super::*;
 

@@ -46,7 +46,6 @@ pub struct ControllerArgs {
 pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
     system::create_directory(&container::directory())?;
     // Only its systemd unit has that directory.
-    let _ = std::fs::write(disk::HEADROOM_MARKER, "");
     upkeep::start();
     if let Some(address) = args.listen {
         let listener =

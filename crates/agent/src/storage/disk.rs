@@ -25,8 +25,6 @@ const KEEP_STAGED: Duration = Duration::from_secs(7 * 86_400);
 /// Covers a snapshot, but not the copy of a volume.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Exists while a controller runs that maintains headroom. That of 0.2.0 would take it for waste, and delete the snapshots.
-pub(super) const HEADROOM_MARKER: &str = "/run/gatehouse-storage/headroom";
 /// The controller writes it when a container has used up its headroom.
 pub(super) const EXHAUSTED_MARKER: &str = "/run/gatehouse-storage/exhausted";
 
@@ -223,7 +221,7 @@ pub(super) fn reserve_headroom(image: &Image) -> Result<Headroom> {
 
 /// Whether a container can afford another snapshot. One that was compacted on a full disk would only have to be compacted again.
 pub(super) fn has_room_for_snapshot(image: &Image) -> Result<bool> {
-    if image.used.is_none() || !fs::exists(HEADROOM_MARKER)? {
+    if image.used.is_none() {
         return Ok(true);
     }
     let would_repeat = Container::at(&image.stem()).is_compact() && Space::read()?.is_full();

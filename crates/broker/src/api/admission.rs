@@ -93,18 +93,13 @@ impl Accounting {
 }
 
 fn refusal(excess: Excess) -> Response {
-    let status = match excess {
-        // The client of 0.2.0 repeats a request only after a server error.
-        Excess::InFlight | Excess::Requests => StatusCode::SERVICE_UNAVAILABLE,
-        Excess::Changes => StatusCode::TOO_MANY_REQUESTS,
-    };
     let description = format!(
         "too many {}: try again in {RETRY_AFTER_SECONDS} s",
         excess.subject()
     );
     (
         [(RETRY_AFTER, RETRY_AFTER_SECONDS.to_string())],
-        error(status, &description),
+        error(StatusCode::TOO_MANY_REQUESTS, &description),
     )
         .into_response()
 }

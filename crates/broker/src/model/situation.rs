@@ -11,6 +11,8 @@ use crate::model::record::{Backup, Chore, Cluster, Controls, Settings, UpgradeSt
 pub(crate) struct Policy {
     pub(crate) config: Arc<BrokerConfig>,
     pub(crate) releases: Vec<Release>,
+    /// Those of them whose bundles are too old to be installed.
+    pub(crate) unsupported: Vec<Release>,
     pub(crate) settings: Settings,
     /// The fingerprints of the keys in `backups.key` that encrypt, and of those that only decrypt.
     pub(crate) keys: Vec<String>,

@@ -419,6 +419,7 @@ pub(super) fn policy(config: Arc<BrokerConfig>, plans: &PlansFile) -> Policy {
     Policy {
         config,
         releases: plans.releases.clone(),
+        unsupported: Vec::new(),
         settings: Settings {
             build: String::new(),
             shared: plans.cluster.clone(),

@@ -472,6 +472,7 @@ mod tests {
         let view = View::new(Policy {
             config: Arc::clone(&policy.config),
             releases: Vec::new(),
+            unsupported: Vec::new(),
             settings: policy.settings.clone(),
             keys: Vec::new(),
             retired_keys: Vec::new(),

@@ -427,7 +427,7 @@ fn router_check(check: &Check) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Whatever else than certificates was sent with them is not kept: older registrars may send a key.
+/// Only the certificates of the PEM text are kept, because it may also have a private key.
 pub(super) fn tls(field: &str, given: Tls) -> Result<Tls, Problem> {
     if ServerName::try_from(given.server_name.as_str()).is_err() {
         let detail = format!("{field}.server_name: is neither a DNS name nor an IP address");

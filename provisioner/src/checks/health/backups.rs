@@ -117,7 +117,7 @@ fn ask(site: &Site<'_>, master: &str) -> Option<Ages> {
         date +'now %s'"#;
     let timer = format!("{}/{TIMER}", layout::UNITS);
     let binary = layout::program("provisioner");
-    // Older provisioners leave no stamp, only the backups themselves.
+    // A backup that was taken by hand leaves no stamp.
     let backups = format!("{FOLDER}/{}", site.spec.name);
     let line = [
         "sh", "-c", SCRIPT, "sh", &timer, &binary, STAMP, &backups, COPY_STAMP,

@@ -78,11 +78,10 @@ impl Report {
 
     /// What is off, and how to switch it on; and which hosts are running out of tracked connections.
     pub(crate) fn notices(&self, view: &View<'_>) -> Vec<String> {
-        let firewall = match (self.firewall, view.isolation.map(|it| it.firewall)) {
+        let firewall = match (self.firewall, view.isolation.firewall) {
             _ if !view.spec.components.nodeguard => Some("`components.nodeguard` is off, so the hosts are open".to_owned()),
-            (_, None) => Some(format!("the bundle: {}", isolation::OLD_BINARIES)),
             (Some(InboundMode::Enforce), _) => None,
-            (Some(_), Some(InboundMode::Audit)) => Some(
+            (Some(_), InboundMode::Audit) => Some(
                 "the firewall only audits, so NodePorts and the hosts' other ports are open: list what is needed in \
                  `firewall.expose`, then set `firewall.mode: enforce`"
                     .to_owned(),
@@ -173,7 +172,7 @@ fn tunnel_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<Problem> {
             "a routing rule sends traffic for other nodes past WireGuard: in `ip rule`, move it after that of table {table}"
         )));
     }
-    if view.isolation == Some(current) && phases::wireguard::is_stale(view, seen) {
+    if view.isolation == current && phases::wireguard::is_stale(view, seen) {
         return Some(
             Code::Wireguard
                 .problem("WireGuard's list of peers and keys is stale")

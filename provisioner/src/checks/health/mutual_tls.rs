@@ -26,14 +26,11 @@ pub(crate) fn problems(
         // The other workers are reported as hosts.
         let workers = mutual_tls::serving(view);
         problems = mutual_tls::still_unreachable(site, &master.host.name, routers, &workers)?;
-        for (url, router) in &routers.0 {
-            match router {
-                Router::TooOld => problems.push(format!(
-                    "the router at {url} is too old for mutual TLS: upgrade it, or set `edge.mutual_tls: false` and {}",
-                    site.advise(Remedy::Apply)
-                )),
-                Router::Unknown(error) if routers.ready().next().is_none() => problems.push(format!("mutual TLS is not checked: {error}")),
-                _ => {}
+        for (_, router) in &routers.0 {
+            if let Router::Unknown(error) = router
+                && routers.ready().next().is_none()
+            {
+                problems.push(format!("mutual TLS is not checked: {error}"));
             }
         }
     }
@@ -68,7 +65,7 @@ pub(crate) fn notices(view: &View<'_>, cluster: &ClusterPart) -> Vec<String> {
                     Router::Unknown(error) => Some(format!(
                         "mutual TLS is not checked from one router: {error}"
                     )),
-                    _ => None,
+                    Router::Ready { .. } => None,
                 });
             unchecked.collect()
         }

@@ -276,11 +276,9 @@ impl Report {
         });
         if volume.is_backed_up() {
             self.protected.push(claim.clone());
-            if let Some(inventory) = inventory.filter(|_| {
-                !has_snapshots
-                    && !is_missing(volume, inventory)
-                    && view.stack.supports_volume_snapshots
-            }) {
+            if let Some(inventory) =
+                inventory.filter(|_| !has_snapshots && !is_missing(volume, inventory))
+            {
                 self.notices
                     .push(without_snapshots(view, volume, inventory));
             }

@@ -146,7 +146,7 @@ pub(crate) enum PlatformChange {
     RotateClientCa(Vec<String>),
     /// The pool's hosts say which cluster they belong to, and those that are not free are quarantined.
     AskHosts(BTreeMap<String, Login>),
-    /// The pool's hosts, which an earlier release has enrolled, stop accepting passwords for SSH.
+    /// The pool's hosts, which the previous release has enrolled, stop accepting passwords for SSH.
     DisablePasswords(BTreeMap<String, Login>),
     /// The route registry's store is filled from that data.
     RestoreRegistry,

@@ -15,21 +15,13 @@ use super::{Seen, View};
 use crate::model::render::{flannel, nodeguard, wireguard};
 use crate::model::state::isolation::{guard, peers, tunnel};
 
-/// Why a cluster has no [`Isolation`].
-pub(crate) const OLD_BINARIES: &str = "its Gatehouse binaries are too old for default deny, WireGuard and `monitoring`: \
-    create it again with this release's `provisioner bundle create`";
-
 /// How long the guards of a cluster that audits must have found nothing before they enforce.
 const AUDIT_SECONDS: i64 = 24 * 60 * 60;
 
-/// `None` if the bundle's binaries are too old for any.
-pub(super) fn decide(view: &View<'_>) -> Option<Isolation> {
-    if view.stack.has_old_binaries {
-        return None;
-    }
+pub(super) fn decide(view: &View<'_>) -> Isolation {
     let (spec, current) = (view.spec, current(view));
     // What a cluster lacks is switched on only when every host has reported.
-    let catches_up = view.stack.has_safe_defaults && view.hosts.len() == spec.hosts().count();
+    let catches_up = view.stack.release.is_current() && view.hosts.len() == spec.hosts().count();
     let is_quiet = |seen: &Seen<'_>| {
         guard(seen.facts).is_some_and(|it| it.is_quiet_since(view.known.now - AUDIT_SECONDS))
     };
@@ -49,24 +41,24 @@ pub(super) fn decide(view: &View<'_>) -> Option<Isolation> {
     let Some(current) =
         current.filter(|_| view.inspected().any(|it| it.facts.has_own(flannel::UNIT)))
     else {
-        return Some(Isolation::settled(firewall, wireguard));
+        return Isolation::settled(firewall, wireguard);
     };
     let held = Isolation {
         firewall,
         wireguard,
         ..current
     };
-    Some(if laggards(view, held).is_empty() {
+    if laggards(view, held).is_empty() {
         held.advanced()
     } else {
         held
-    })
+    }
 }
 
 /// What the cluster has; `None` if it is new.
 pub(crate) fn current(view: &View<'_>) -> Option<Isolation> {
     let recorded = view.cluster.records.iter().find_map(|it| it.isolation);
-    // An older release made it, or all its masters are new, as in a restore.
+    // All its masters may be new, as in a restore.
     recorded.or_else(|| {
         let has = |unit| view.inspected().any(|it| it.facts.has_own(unit));
         let mode = view
@@ -79,8 +71,8 @@ pub(crate) fn current(view: &View<'_>) -> Option<Isolation> {
 
 /// Whether this round takes WireGuard to a stage that is not its last.
 pub(crate) fn is_between_stages(view: &View<'_>) -> bool {
-    let pair = view.isolation.zip(current(view));
-    pair.is_some_and(|(next, current)| next.is_switching() && next.stage != current.stage)
+    let next = view.isolation;
+    current(view).is_some_and(|current| next.is_switching() && next.stage != current.stage)
 }
 
 /// The hosts that keep WireGuard from leaving this stage.
@@ -136,7 +128,7 @@ pub(crate) fn obstacles<'a>(view: &'a View<'_>) -> Vec<(&'a str, &'static str)> 
 
 /// That WireGuard is not fully on, and why. A single host has no use for it.
 pub(crate) fn wireguard_notice(view: &View<'_>) -> Option<String> {
-    let next = view.isolation.filter(|_| !view.spec.workers.is_empty())?;
+    let next = (!view.spec.workers.is_empty()).then_some(view.isolation)?;
     let stage = current(view).unwrap_or(next).stage;
     let at = Isolation { stage, ..next };
     if at.is_switching() {

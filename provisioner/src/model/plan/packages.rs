@@ -105,9 +105,7 @@ pub(crate) const PACKAGES: [Package; 9] = [
         program: Some("mkfs.btrfs"),
         purpose: "volumes with backups",
         is_in_user_data: true,
-        need: |view, roles| {
-            feature_if(roles.has("storage") && view.stack.supports_volume_snapshots)
-        },
+        need: |_, roles| feature_if(roles.has("storage")),
     },
     Package {
         name: "socat",

@@ -8,6 +8,7 @@ use agent::identity::Identity;
 use agent::isolation::Isolation;
 use agent::layout;
 use config::cluster::{ClusterSpec, Host};
+use config::guard::InboundMode;
 use config::roles::Role;
 use serde_json::Value;
 
@@ -37,8 +38,8 @@ pub(crate) struct View<'a> {
     pub hosts: Vec<Seen<'a>>,
     /// Workers that respond but are skipped, and so are not among `hosts`. They still learn whom to admit.
     pub sick: Vec<Seen<'a>>,
-    /// The default deny and WireGuard settings of this round. `None` if the bundle's binaries have neither.
-    pub isolation: Option<Isolation>,
+    /// The default deny and WireGuard settings of this round.
+    pub isolation: Isolation,
     /// What the masters report about the cluster.
     pub cluster: ClusterState,
     /// Hosts that belonged to the cluster and are in its file no more.
@@ -104,7 +105,7 @@ impl<'a> View<'a> {
             texts: Texts::default(),
             hosts,
             sick: Vec::new(),
-            isolation: None,
+            isolation: Isolation::settled(InboundMode::Enforce, false),
             cluster,
             leaving,
             moving,
@@ -295,7 +296,7 @@ impl<'a> View<'a> {
 fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
     let network: Value = serde_json::from_str(view.cluster.etcd.network.as_deref()?).ok()?;
     let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
-    // Workers of an older cluster can write this key, and must not make guards close a privileged port.
+    // A worker may have written this key before its role was restricted, and must not make guards close a privileged port.
     (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)
 }
 

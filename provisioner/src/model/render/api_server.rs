@@ -119,7 +119,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         (
             "egress-selector-config-file",
             "/etc/kubernetes/egress.json",
-            context.stack.filters_egress(spec).then(egress::selector),
+            crate::model::stack::filters_egress(spec).then(egress::selector),
         ),
         (
             "admission-control-config-file",

@@ -24,8 +24,8 @@ pub const COPY_STAMP: &str = "/var/lib/etcd/last-backup-copy";
 /// The stem of the units that send that copy.
 const COPY: &str = "gatehouse-backup-copy";
 
-/// Fails if the provisioner `$1` cannot parse the cluster file `$2`. Not every release has `check`, but each parses the cluster
-/// file before it opens the recipients file.
+/// Fails if the previous release's provisioner `$1` cannot parse the cluster file `$2`. Its `check` would also open the files that only
+/// the operator has, whereas `backup create` parses the cluster file and then opens the recipients file.
 const CAN_PARSE: &str = r#"output=$("$1" backup create --file "$2" --recipients /dev/null/missing 2>&1)
 case $output in */dev/null/missing*) exit 0 ;; esac
 printf '%s\n' "$output" "scheduled backups fail, because the bundle's provisioner cannot read the cluster file: create a bundle with this version, or undo the edit" >&2
@@ -52,9 +52,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     let then_copy = then_copy.unwrap_or_default();
     let service = service("Backup of the cluster", &start) + &then_copy;
     let points = backup.map(|it| it.volumes_every.as_secs());
-    let points = points.filter(|it| {
-        (1..every).contains(it) && stack.has_storage() && stack.supports_volume_snapshots
-    });
+    let points = points.filter(|it| (1..every).contains(it) && stack.has_storage());
     let timers = [points.map(|_| POINTS), holder.map(|_| COPY)];
     let wants = String::from_iter(
         timers
@@ -85,11 +83,11 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             unit_file("gatehouse-backup.service", service),
             unit_file(TIMER, timer),
         ],
-        commands: vec![
+        commands: Vec::from_iter((!stack.release.is_current()).then(|| {
             ["sh", "-c", CAN_PARSE, "sh", &program, CLUSTER]
                 .map(str::to_owned)
-                .into(),
-        ],
+                .into()
+        })),
         unit: Some(TIMER),
         ready: Some(unit::active(TIMER)),
         ..empty("backup")

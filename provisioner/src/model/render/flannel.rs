@@ -119,7 +119,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         // No pod's packet leaves unencrypted after a boot.
         after = format!("{after} {}", wireguard::UNIT);
     }
-    let binds_addresses = context.role.is_worker() && context.stack.has_safe_defaults;
+    let binds_addresses = context.role.is_worker() && context.stack.release.is_current();
     let mut script = script(is_encrypted, context.role.is_worker());
     if binds_addresses {
         // For pods that started before the configuration had the plugin.

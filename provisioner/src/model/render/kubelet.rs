@@ -131,7 +131,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
 
 /// A running kubelet does not restart for the seccomp default alone, because that ends every `kubectl exec` and `logs`.
 fn config_file(context: &Context<'_>, stem: &str) -> File {
-    let has_seccomp = context.stack.has_safe_defaults
+    let has_seccomp = context.stack.release.is_current()
         && pod_security::level(context.spec, context.stack).is_some();
     let without = sha256::of(config(context, stem, false));
     File {

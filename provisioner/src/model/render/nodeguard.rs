@@ -63,12 +63,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     if !extra.is_empty() {
         config["extra_ports"] = extra.into();
     }
-    // The guard would refuse a list that has lost most of its peers, but this one comes from the cluster file.
-    let mut reload = vec!["reload", "--force"];
-    if let Some(isolation) = context.isolation {
-        config["inbound"] = inbound(context, isolation.firewall);
-        reload.push("--retry");
-    }
+    config["inbound"] = inbound(context, context.isolation.firewall);
     if context.stage() != Stage::Off {
         let required = context.stage() == Stage::Require;
         config["tunnel"] =
@@ -81,7 +76,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     let mut files = vec![item("nodeguard")];
     // The list is written before the configuration that names it.
     files.extend(deny_list(context).map(|list| live(DENY_LIST, list.to_string())));
-    if context.platform.is_none() && context.stack.has_safe_defaults {
+    if context.platform.is_none() && context.stack.release.is_current() {
         // A list in the cluster file replaces them, and so is the way to forget one.
         let clients = context
             .ssh
@@ -115,7 +110,8 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         prunes: Some(DENY_DIRECTORY),
         unit: Some(UNIT),
         // It succeeds once the files are active; `nodeguard status` also minds what could be better.
-        ready: Some(Probe::Command(command(&reload))),
+        // Without `--force`, it would refuse a list that has lost most of its peers, but this one comes from the cluster file.
+        ready: Some(Probe::Command(command(&["reload", "--force", "--retry"]))),
         leaves: vec![
             Trace::Undo(command(&["teardown"])),
             Trace::Folder("/var/lib/nodeguard".to_owned()),
@@ -138,9 +134,8 @@ fn deny_list<'a>(context: &Context<'a>) -> Option<&'a DenyList> {
     context.platform?.deny_list(context.host)
 }
 
-/// With an older bundle, an edge host is guarded as a master.
 fn is_edge(context: &Context<'_>) -> bool {
-    context.platform.is_some() && context.stack.supports_edge_role
+    context.platform.is_some()
 }
 
 fn role(context: &Context<'_>, role: impl Into<Role>) -> Role {
@@ -227,7 +222,7 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
 fn default_ssh_sources(context: &Context<'_>) -> Option<Vec<IpRange>> {
     let spec = context.spec;
     if context.platform.is_some()
-        || !context.stack.has_safe_defaults
+        || !context.stack.release.is_current()
         || spec.firewall.ssh_from.is_some()
     {
         return None;
@@ -265,9 +260,6 @@ fn ssh_recovery(spec: &ClusterSpec) -> Value {
 /// Cluster DNS runs in pods, and must reach its upstream servers even where those are link-local, as on several clouds.
 fn pods(context: &Context<'_>) -> Value {
     let (spec, egress) = (context.spec, &context.spec.firewall.pods);
-    if context.isolation.is_none() {
-        return json!({"ranges": [spec.networks.pods]});
-    }
     let deny = egress.closed();
     let is_closed = |server: &SocketAddr| {
         matches!(server.ip(), IpAddr::V4(it) if it.is_link_local())
@@ -318,8 +310,7 @@ fn addresses(context: &Context<'_>, name: &str) -> Vec<String> {
 /// nothing but etcd and the broker.
 fn is_router_peer(context: &Context<'_>, name: &str) -> bool {
     let mut entries = context.peers.iter().filter(|peer| peer.name == name);
-    let is_guarded = is_edge(context) && context.isolation.is_some();
-    is_guarded
+    is_edge(context)
         && context.role.is_master()
         && name != context.host.name
         && entries.all(|peer| !peer.role.is_master())

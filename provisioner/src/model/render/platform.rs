@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use agent::component::{Authority, Certificate, Component, File, Shared, Trace};
 use agent::layout;
-use config::cluster::Host;
+use agent::release::GatehouseRelease;
+use config::cluster::{Host, Version};
 use config::guard::DenyList;
 use config::net::IpRange;
 use config::platform::{FILES, PlatformSpec};
@@ -77,6 +78,7 @@ pub struct Platform {
     pub(crate) source: Arc<Source>,
     /// How far the hosts have come.
     pub(crate) record: Record,
+    /// Whether the stores are in etcd. Every master then runs a broker.
     pub(crate) has_etcd: bool,
     /// The host of the only broker, or of one among several.
     pub(crate) broker: Host,
@@ -100,20 +102,10 @@ pub(crate) struct Source {
     pub(crate) router_ca: String,
     /// The ranges of `deny` and of its files.
     pub(crate) deny_list: DenyList,
-    /// Whether that bundle's broker has the setting `generation`.
-    pub(crate) has_generation: bool,
-    /// Whether it has `fleet unbind`.
-    pub(crate) has_unbind: bool,
-    /// Whether it can run on several hosts, take off-site backups, and use a retired backup key.
-    pub(crate) has_replication: bool,
-    /// Whether it has [`Capability::SecretsSerial`](linking::capability::Capability::SecretsSerial).
-    pub(crate) has_secrets_serial: bool,
-    /// Whether it adopts clusters on hosts that are not the pool's.
-    pub(crate) has_provider_adoption: bool,
-    /// Whether it has [`Capability::Patches`](linking::capability::Capability::Patches).
-    pub(crate) has_patches: bool,
-    /// Whether it reads the field `brokers` of the clusters' settings.
-    pub(crate) has_broker_addresses: bool,
+    /// The release of the bundle which the hosts run.
+    pub(crate) release: GatehouseRelease,
+    /// The versions of the catalog's releases whose bundles cannot be installed.
+    pub(crate) unsupported_releases: BTreeSet<Version>,
 }
 
 /// Never its secrets.
@@ -135,8 +127,6 @@ impl Platform {
         let is_master = context.role.is_master();
         let has_router = self.has_router(host);
         let has_broker = self.brokers().any(|broker| broker.name == host.name);
-        let has_fence = has_broker && self.has_etcd && !self.has_shared_broker();
-        let has_replication = self.source.has_replication;
         let mut components = Vec::new();
         let mut add = |name: &str, is_on_host: bool, render: &dyn Fn() -> Component| {
             if is_on_host && is_wanted(name) {
@@ -155,42 +145,34 @@ impl Platform {
             etcd::component(context)
         });
         add("tools", true, &|| self.tools(is_master));
-        add("certificates", is_master, &|| {
-            renewal(host, has_replication)
-        });
+        add("certificates", is_master, &|| renewal(host));
         add("certificates", !is_master, &|| {
             long_lived_certificates(host)
         });
         add("router", has_router, &|| router::component(self, host));
-        add("broker fence", has_fence, &broker::fence);
         add("broker SSH key", has_broker, &|| broker::ssh_key(self));
         add("broker", has_broker, &|| broker::component(self, host));
-        add("off-site backups", has_broker && has_replication, &|| {
-            offsite::component(self)
-        });
-        add("security updates", self.source.has_patches, &|| {
-            patches::component(self, host)
-        });
+        add("off-site backups", has_broker, &|| offsite::component(self));
+        add(
+            "security updates",
+            self.source.release.is_current(),
+            &|| patches::component(self, host),
+        );
         add("broker route", has_router, &|| router::broker_route(self));
         components
-    }
-
-    /// Whether every master runs a broker. With one host or an older release, only one does.
-    pub(crate) fn has_shared_broker(&self) -> bool {
-        self.has_etcd && self.source.has_replication
     }
 
     /// The hosts that should run a broker.
     pub(crate) fn brokers(&self) -> impl Iterator<Item = &Host> {
         let masters = self.source.spec.edge.masters.iter();
-        masters.filter(|it| self.has_shared_broker() || it.name == self.broker.name)
+        masters.filter(|it| self.has_etcd || it.name == self.broker.name)
     }
 
     /// The addresses from which the clusters should admit SSH. It is empty if the brokers would reject the list.
     pub(crate) fn broker_addresses(&self) -> BTreeSet<IpAddr> {
         let staying = self.source.spec.edge.masters.iter().map(|it| it.address);
         let all = staying.chain(self.leaving_brokers.iter().copied());
-        all.filter(|_| self.source.has_broker_addresses).collect()
+        all.filter(|_| self.source.release.is_current()).collect()
     }
 
     pub(crate) fn has_router(&self, host: &Host) -> bool {
@@ -324,7 +306,7 @@ impl Platform {
 
 /// Every certificate that a master may have.
 pub(crate) fn certificates(host: &Host) -> Vec<Certificate> {
-    [etcd::certificates(host), renewal(host, true).certificates].concat()
+    [etcd::certificates(host), renewal(host).certificates].concat()
 }
 
 fn owned(certificate: Certificate, owner: &'static str) -> Certificate {
@@ -341,8 +323,8 @@ fn serving(stem: &str, host: &Host) -> Certificate {
     }
 }
 
-fn router_certificates(host: &Host, etcd_user: &str) -> [Certificate; 2] {
-    let store = client(STORE_TLS, Authority::Etcd, etcd_user, None);
+fn router_certificates(host: &Host) -> [Certificate; 2] {
+    let store = client(STORE_TLS, Authority::Etcd, REGISTRY_ETCD_USER, None);
     [serving(REGISTRY_TLS, host), store].map(|it| owned(it, ROUTER_USER))
 }
 
@@ -353,7 +335,7 @@ fn trusted_cas() -> [File; 2] {
 
 /// Those of a host that has only a router, and so no CA's key.
 fn long_lived_certificates(host: &Host) -> Component {
-    let certificates = router_certificates(host, REGISTRY_ETCD_USER).map(|it| Certificate {
+    let certificates = router_certificates(host).map(|it| Certificate {
         is_long_lived: true,
         ..it
     });
@@ -364,21 +346,11 @@ fn long_lived_certificates(host: &Host) -> Component {
     }
 }
 
-/// Routers, brokers and etcd load new certificates without a restart. Without replication, the routers compact etcd as root.
-fn renewal(host: &Host, has_replication: bool) -> Component {
-    let etcd_user = if has_replication {
-        REGISTRY_ETCD_USER
-    } else {
-        "root"
-    };
-    let mut certificates = Vec::from(router_certificates(host, etcd_user));
-    certificates.push(owned(serving(BROKER_TLS, host), BROKER_USER));
-    if has_replication {
-        certificates.push(owned(
-            client(BROKER_STORE_TLS, Authority::Etcd, "root", None),
-            BROKER_USER,
-        ));
-    }
+/// Routers, brokers and etcd load new certificates without a restart.
+fn renewal(host: &Host) -> Component {
+    let mut certificates = Vec::from(router_certificates(host));
+    let store = client(BROKER_STORE_TLS, Authority::Etcd, "root", None);
+    certificates.extend([serving(BROKER_TLS, host), store].map(|it| owned(it, BROKER_USER)));
     let service = format!(
         "[Unit]\nDescription=Renew the Gatehouse platform's certificates\n\n\
          [Service]\nType=oneshot\nExecStart={PROVISIONER} platform renew {} {}\n",

@@ -17,7 +17,7 @@ pub(crate) const LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// The level of namespaces that set none. `None` if it is `privileged`.
 pub(crate) fn level(spec: &ClusterSpec, stack: &Stack) -> Option<&'static str> {
     let level = pod_security::level(spec.pod_security, stack.kubernetes);
-    let is_chosen = spec.pod_security.is_some() || stack.has_safe_defaults;
+    let is_chosen = spec.pod_security.is_some() || stack.release.is_current();
     (is_chosen && level != PRIVILEGED).then_some(level)
 }
 

@@ -143,7 +143,7 @@ fn config(context: &Context<'_>) -> String {
     yaml::document(&config)
 }
 
-/// Adds only what is set, so that other clusters keep their file, which older registrars can read.
+/// Adds only what is set, so that a new option does not change the files of other clusters.
 fn with_options(mut route: Value, options: &EdgeRoute) -> Value {
     if let (true, Some(fields)) = (options.passthrough, route.as_object_mut()) {
         fields.retain(|name, _| name != "protocol" && name != "tls");

@@ -27,7 +27,7 @@ pub struct SshServer<'a> {
 }
 
 pub(super) fn component(context: &Context<'_>) -> Option<Component> {
-    (context.stack.has_safe_defaults && !context.ssh.has_own_methods).then(|| Component {
+    (context.stack.release.is_current() && !context.ssh.has_own_methods).then(|| Component {
         files: vec![text(SSHD_CONFIG, KEYS_ONLY)],
         commands: vec![["sh", "-c", RELOAD].map(str::to_owned).into()],
         ..empty("ssh-server")

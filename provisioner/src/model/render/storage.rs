@@ -43,7 +43,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "ExecStopPost=-{} storage-shutdown",
         layout::program(context.stack.agent())
     );
-    if context.stack.supports_volume_quota {
+    if context.stack.release.is_current() {
         command = command.flag("backup-quota", context.spec.volume_backups.quota);
         own.push(&unmount);
     }

@@ -94,10 +94,7 @@ impl Cluster {
                     peers: &self.peers,
                     old_vxlan_port: None,
                     platform: None,
-                    isolation: Some(Isolation::settled(
-                        config::guard::InboundMode::Enforce,
-                        false,
-                    )),
+                    isolation: Isolation::settled(config::guard::InboundMode::Enforce, false),
                     ssh: super::SshServer {
                         ports: &[22, 2222],
                         ..Default::default()

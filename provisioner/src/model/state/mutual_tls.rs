@@ -31,8 +31,6 @@ pub(crate) enum Router {
         /// Its active routes to the cluster's workers.
         routes: Vec<EndpointRoute>,
     },
-    /// Its release has no mutual TLS.
-    TooOld,
     /// Why it cannot be asked.
     Unknown(String),
 }
@@ -61,11 +59,14 @@ fn record(facts: &Facts) -> Option<MutualTls> {
     facts.json(QUERY)
 }
 
+pub(super) fn is_record_damaged(facts: &Facts) -> bool {
+    facts.answer(QUERY).is_some() && record(facts).is_none()
+}
+
 impl Decision {
-    /// Only `cluster.yaml` and the bundle move a cluster back; nothing that routers report does.
+    /// Only `cluster.yaml` moves a cluster back; nothing that routers report does.
     pub(crate) fn new(
         spec: &ClusterSpec,
-        has_old_binaries: bool,
         facts: &BTreeMap<String, Facts>,
         routers: Routers,
     ) -> Self {
@@ -100,7 +101,7 @@ impl Decision {
                 .get(&host.name)
                 .is_some_and(|it| !it.units.contains_key(registrar::UNIT))
         });
-        let (stage, next, obstacle) = match (switched_off(spec, has_old_binaries), reached) {
+        let (stage, next, obstacle) = match (switched_off(spec), reached) {
             (None, _) => forwards(spec, reached, is_new, &routers),
             (reason, Stage::Off) => (Stage::Off, None, reason),
             (reason, _) => (Stage::Listening, Some(Stage::Off), reason),
@@ -123,13 +124,11 @@ impl Decision {
     }
 }
 
-fn switched_off(spec: &ClusterSpec, has_old_binaries: bool) -> Option<String> {
+fn switched_off(spec: &ClusterSpec) -> Option<String> {
     let reason = if spec.edge.apps.passthrough {
         "`edge.apps.passthrough` is set"
     } else if spec.edge.mutual_tls == Some(false) {
         "`edge.mutual_tls` is false"
-    } else if has_old_binaries {
-        "the bundle's registrar is too old: create a new bundle"
     } else {
         return None;
     };
@@ -170,7 +169,7 @@ impl Routers {
     pub(crate) fn ready(&self) -> impl Iterator<Item = (&str, &[EndpointRoute])> {
         self.0.iter().filter_map(|(url, router)| match router {
             Router::Ready { routes, .. } => Some((url.as_str(), &routes[..])),
-            _ => None,
+            Router::Unknown(_) => None,
         })
     }
 
@@ -219,7 +218,7 @@ impl Routers {
     fn cas(&self) -> Option<String> {
         let cas = self.0.iter().filter_map(|(_, router)| match router {
             Router::Ready { ca, .. } => Some(ca.as_str()),
-            _ => None,
+            Router::Unknown(_) => None,
         });
         Some(String::from_iter(BTreeSet::from_iter(cas))).filter(|it| !it.is_empty())
     }
@@ -227,23 +226,19 @@ impl Routers {
     /// Why some router may be unable to use mutual TLS.
     pub(crate) fn doubt(&self, spec: &ClusterSpec) -> Option<String> {
         let is_vouched_for = spec.edge.mutual_tls == Some(true) && self.ready().next().is_some();
-        for (url, router) in &self.0 {
-            match router {
-                Router::TooOld => {
-                    return Some(format!("the router at {url} is too old: upgrade it"));
-                }
-                Router::Unknown(error) if !is_vouched_for => {
-                    return Some(format!("a router cannot be asked: {error}"));
-                }
-                _ => {}
+        for (_, router) in &self.0 {
+            if let Router::Unknown(error) = router
+                && !is_vouched_for
+            {
+                return Some(format!("a router cannot be asked: {error}"));
             }
         }
         // A router may have an address of each IP version.
         let addresses = spec.routers.iter().flat_map(|it| &it.addresses);
         let (v4, v6): (Vec<_>, Vec<_>) = addresses.map(|it| it.base()).partition(|it| it.is_ipv4());
         (v4.len().max(v6.len()) > self.0.len() && !is_vouched_for).then(|| {
-            "`routers` has more addresses than `registry.addresses`, so not every router can be asked: list them all, or upgrade \
-             them and set `edge.mutual_tls: true`".to_owned()
+            "`routers` has more addresses than `registry.addresses`, so not every router can be asked: list them all, or \
+             set `edge.mutual_tls: true`".to_owned()
         })
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn adopt_trusting(
     let found = wanted.look(&site)?;
     let platform = installed(&wanted.view(&found))?;
     let has_pool = platform.source.spec.pool.is_some();
-    if !platform.source.has_secrets_serial || !has_pool && !platform.source.has_provider_adoption {
+    if !has_pool && !platform.source.release.is_current() {
         return Err(Error::Invalid(
             "the platform's bundle is too old for `adopt`: set `bundle` to a new one, and apply"
                 .to_owned(),

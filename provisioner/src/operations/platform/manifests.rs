@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use agent::layout;
+use agent::facts::Query;
 use anyhow::{Context as _, Result};
 use config::broker::PlansFile;
 use config::platform::PlatformSpec;
@@ -13,7 +13,6 @@ use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
 use crate::model::render::platform::broker::PLANS;
-use crate::model::render::platform::{offsite, patches};
 use crate::planning::survey::Wanted;
 
 /// The spec with the installed releases, whose manifests are written to `scratch`. It cannot change a host.
@@ -42,14 +41,10 @@ pub(crate) fn with_installed_bundles(
     }
     spec.catalog.value.releases = releases;
     spec.bundle.clone_from(&spec.catalog.value.latest().bundle);
-    let has_unit = |unit: &str| {
-        let path = format!("{}/{unit}", layout::UNITS);
-        site.run(host, &["test", "-e", &path], "").is_ok()
-    };
+    let facts = site.facts(host, Query::default())?;
     let mut wanted = Wanted::platform(spec)?;
-    wanted.set_capabilities(
-        record.has_shared_broker || has_unit(offsite::TIMER),
-        has_unit(patches::TIMER),
-    );
+    if let Some(release) = facts.machine.release {
+        wanted.set_release(release);
+    }
     Ok(wanted)
 }

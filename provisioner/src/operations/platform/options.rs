@@ -67,10 +67,6 @@ impl Options {
                 "the broker has no account {name}"
             );
         }
-        ensure!(
-            !self.revoke_bindings || source.has_unbind,
-            "the platform's bundle is too old for --revoke-bindings: set `bundle` to a new one"
-        );
         let mut request = RotationRequest {
             secrets: self.rotate.clone(),
             new_passwords: self.new_passwords.clone(),
@@ -90,7 +86,6 @@ impl Options {
             }
             let has_backups_secrets = record.operator_token == header.record.operator_token;
             if has_backups_secrets
-                && source.has_replication
                 && !record.has_broker()
                 && !request.secrets.contains(&Secret::Token)
                 && let Some(evidence) = outdated::evidence(site, view, &source, backup, header)?
@@ -140,12 +135,11 @@ impl Options {
             .map(|it| BTreeSet::from_iter(it.clusters.iter().map(|it| it.account.as_str())));
         let mut changed = record.clone();
         if changed.ssh_key.is_none() {
-            let of_backup = || header.as_ref()?.record.ssh_key.clone();
-            let old = secrets::installed_ssh_key(view, &changed).or_else(of_backup);
+            let old = header.as_ref().and_then(|it| it.record.ssh_key.clone());
             changed.ssh_key = Some(old.map_or_else(secrets::new_ssh_key, Ok)?);
         }
         changed.absent.extend(self.without.iter().cloned());
-        rotation::prepare_round(&mut changed, &request, view, &source, backup_key)?;
+        rotation::prepare_round(&mut changed, &request, view, backup_key)?;
         secrets::complete_secrets(&mut changed, &source.spec, used.as_ref(), backup_key);
         record.change(|it| *it = changed);
         // They may have old secrets when they return.
@@ -181,10 +175,6 @@ impl Options {
             ensure!(
                 record.has_broker() || record.is_restoring,
                 super::NOT_INSTALLED
-            );
-            ensure!(
-                source.has_replication,
-                "the platform's bundle is too old for `rotate`: set `bundle` to a new one"
             );
         }
         if !self.without.is_empty() {
@@ -285,13 +275,6 @@ impl Options {
         if self.rotate.contains(&Secret::Passwords) && !self.revoke_bindings {
             let what = "the kubeconfigs of their bindings stay valid: to revoke them, run `provisioner fleet unbind --account ACCOUNT`";
             problems.push(Code::Broker.at("accounts", false, what));
-        }
-        let replaces_secrets = !self.rotate.is_empty() || !self.new_passwords.is_empty();
-        let must_disable =
-            (replaces_secrets && !self.without.is_empty()) || self.leaves_out_access(&changes);
-        if must_disable && !source.has_secrets_serial {
-            let what = "the platform's bundle is too old to disable a host that misses this change, and that host would accept the old logins: keep it off the network until `apply` includes it";
-            problems.push(Code::Broker.at("--without", false, what));
         }
         if self.rotate.contains(&Secret::Cas) {
             let what = "new client CAs replace their ingress pods twice, so WebSockets and other long connections must reconnect";

@@ -27,7 +27,7 @@ pub(super) fn evidence(
         return Ok(Some("a later backup has newer ones"));
     }
     if source.spec.pool.is_none() {
-        let is_newer = source.has_provider_adoption && has_later_order(site, view, header)?;
+        let is_newer = source.release.is_current() && has_later_order(site, view, header)?;
         return Ok(is_newer.then_some("a cluster's order was sealed with newer ones"));
     }
     let Some(broker) = view

@@ -115,7 +115,11 @@ pub(super) fn is_behind(state: &OffsiteBackup, record: &Record) -> bool {
 /// An unreadable ledger must not stop the backups.
 fn ledger(state: &OffsiteBackup) -> Ledger {
     let ledger = Option::<Ledger>::deserialize(&state.ledger).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the ledger of the off-site backups, so it starts again");
+        daemon::stored::report_reset(
+            "the ledger of the off-site backups",
+            error,
+            "it starts again",
+        );
         None
     });
     ledger.unwrap_or_default()
@@ -125,7 +129,7 @@ fn ledger(state: &OffsiteBackup) -> Ledger {
 /// failure is only a warning.
 pub(crate) fn await_current_backup(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
     let source = wanted.source()?;
-    if source.spec.backups.is_none() || !source.has_secrets_serial {
+    if source.spec.backups.is_none() {
         return Ok(());
     }
     let record = super::read_record(site)?;

@@ -1,13 +1,9 @@
 //! When the pre-change snapshot is taken. The first one of a change stays until that change is complete.
 
-use std::collections::BTreeSet;
-
 use agent::component::Content;
-use agent::facts::FileFact;
-use agent::layout;
 
 use super::{Change, is_asleep};
-use crate::backup::kept::{DESCRIPTION, IN_PROGRESS};
+use crate::backup::kept::IN_PROGRESS;
 use crate::model::plan::{Action, Phase, Plan, Step, View};
 
 /// The components, and binaries, whose versions decide what etcd's data looks like.
@@ -38,20 +34,9 @@ fn is_risky(step: &Step) -> bool {
     }
 }
 
-/// An upgrade that an older provisioner began left no marker, but its masters run different binaries.
 fn is_resumed(view: &View<'_>) -> bool {
-    let has = |path: &str| view.masters().any(|it| it.facts.files.contains_key(path));
-    let is_mixed = |binary: &str| {
-        let path = layout::program(binary);
-        let links = view
-            .masters()
-            .filter_map(|it| match it.facts.files.get(&path) {
-                Some(FileFact::Link(target)) => Some(target),
-                _ => None,
-            });
-        links.collect::<BTreeSet<_>>().len() > 1
-    };
-    has(IN_PROGRESS) || (has(DESCRIPTION) && VERSIONED.into_iter().any(is_mixed))
+    view.masters()
+        .any(|it| it.facts.files.contains_key(IN_PROGRESS))
 }
 
 fn keep(view: &View<'_>, plan: &mut Plan, first: usize) {

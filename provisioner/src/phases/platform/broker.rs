@@ -7,13 +7,12 @@ use agent::edge::{LEASES_FILE, SNAPSHOT, Task};
 use anyhow::{Context as _, Result, bail, ensure};
 use broker::fleet::{Fleet, FleetUpgrade, FleetUpgradeState};
 use broker::model::obstacle::Obstacle;
-use linking::capability::Capability;
 
 use crate::backup::platform::{self as archive, discard_snapshot};
 use crate::host::site::Site;
 use crate::host::wait::listed;
 use crate::model::bundle::{Bundle, Item, MANIFEST};
-use crate::model::render::platform::broker::{FENCE_UNIT, POOL};
+use crate::model::render::platform::broker::POOL;
 use crate::model::render::platform::{BROKER_USER, BUNDLES, PROVISIONER};
 use crate::model::untrusted;
 
@@ -83,8 +82,6 @@ pub(super) fn copy(site: &Site<'_>, from: &str, to: &str, path: &str) -> Result<
 }
 
 pub(super) fn migrate(site: &Site<'_>, host: &str, has_pool: bool) -> Result<()> {
-    let remove_fence = r#"[ ! -e "/etc/systemd/system/$0" ] || { systemctl disable --now "$0" && rm "/etc/systemd/system/$0"; }"#;
-    site.run(host, &["sh", "-c", remove_fence, FENCE_UNIT], "")?;
     fleet(site, host, &["store", "migrate"])?;
     if has_pool {
         pool(site, host, &["migrate"])?;
@@ -152,13 +149,7 @@ pub(super) fn roll_out(
     if !is_restored || !wait_for_report(site, host)?.paused {
         return wait_for_settings(site, host);
     }
-    let is_old = site
-        .bundle
-        .is_some_and(|it| it.binary_lacks("provisioner", Capability::Replication));
-    match is_old {
-        true => fleet(site, host, &["resume"])?,
-        false => fleet(site, host, &["pause", "--allow-reconfigure"])?,
-    };
+    fleet(site, host, &["pause", "--allow-reconfigure"])?;
     wait_for_settings(site, host).and(fleet(site, host, &["pause"]).map(drop))
 }
 

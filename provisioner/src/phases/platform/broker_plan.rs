@@ -29,7 +29,7 @@ impl<'a> Planner<'a> {
             self.retained_files(seen, &hosts);
         }
         self.ssh_keys();
-        let (record, is_shared) = (&platform.record, platform.has_shared_broker());
+        let (record, is_shared) = (&platform.record, platform.has_etcd);
         let is_restoring = record.is_restoring && !record.has_broker();
         if is_restoring {
             self.restore(&first);
@@ -42,7 +42,6 @@ impl<'a> Planner<'a> {
         if !is_restoring {
             self.switch_ssh_key();
         }
-        self.component_everywhere(Phase::Broker, "broker fence");
         self.update_brokers();
         let without = self.part.run.without.clone();
         self.record(Phase::Broker, |it| it.absent = without);
@@ -86,7 +85,7 @@ impl<'a> Planner<'a> {
     pub(super) fn backup_ssh_key(&mut self) -> ControlFlow<()> {
         let platform = self.platform();
         let (record, has_pool) = (&platform.record, platform.source.spec.pool.is_some());
-        let can_ask = has_pool || platform.source.has_provider_adoption;
+        let can_ask = has_pool || platform.source.release.is_current();
         if !record.is_restoring || record.has_broker() || !can_ask {
             return ControlFlow::Continue(());
         }
@@ -155,7 +154,7 @@ impl<'a> Planner<'a> {
                 .any(|it| it.name == host.name && it.role.is_master())
         };
         let leaving = Vec::from_iter(leaving.iter().filter(was_broker));
-        if leaving.is_empty() || !self.platform().has_shared_broker() {
+        if leaving.is_empty() || !self.platform().has_etcd {
             return;
         }
         let (what, reason) = (
@@ -332,10 +331,7 @@ impl<'a> Planner<'a> {
 
     fn restore(&mut self, seen: &Seen<'_>) {
         let platform = self.platform();
-        let (is_shared, has_pool) = (
-            platform.has_shared_broker(),
-            platform.source.spec.pool.is_some(),
-        );
+        let (is_shared, has_pool) = (platform.has_etcd, platform.source.spec.pool.is_some());
         if has_pool {
             self.use_next_ssh_key();
             let is_exclusive = self.platform().record.rotation.is_revoking_ssh_keys;
@@ -352,7 +348,7 @@ impl<'a> Planner<'a> {
                 has_pool,
             },
         );
-        if has_pool && platform.source.has_secrets_serial || platform.source.has_provider_adoption {
+        if has_pool || platform.source.release.is_current() {
             let change = Change::AdoptClusters {
                 pool: has_pool
                     .then(|| pool::with_logins(&platform.source.spec, &self.platform().record)),
@@ -370,7 +366,7 @@ impl<'a> Planner<'a> {
             "it is older than the clusters",
             Change::AcceptStore,
         );
-        if has_pool && platform.source.has_replication {
+        if has_pool {
             let change = Change::AskHosts(pool::logins(&platform.source.spec));
             self.step_on(
                 seen,
@@ -416,7 +412,7 @@ impl<'a> Planner<'a> {
 
     fn record_store(&mut self) {
         let platform = self.platform();
-        let is_shared = platform.has_shared_broker();
+        let is_shared = platform.has_etcd;
         let holder = (!is_shared).then_some(platform.broker.name);
         self.record(Phase::Broker, |it| {
             (it.broker, it.has_shared_broker) = (holder, is_shared)

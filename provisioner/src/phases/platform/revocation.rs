@@ -39,7 +39,7 @@ impl Planner<'_> {
     pub(super) fn outdate_absent_hosts(&mut self) {
         let platform = self.platform();
         let serial = platform.record.secrets_serial;
-        if !platform.has_shared_broker() {
+        if !platform.has_etcd {
             return;
         }
         let stores = ["the route registry", "the broker's store"];

@@ -1,8 +1,6 @@
 //! What stands in the way of the firewall and WireGuard settings.
 
-use agent::isolation::Isolation;
-use config::cluster::Firewall;
-use config::guard::{Expose, InboundMode};
+use config::guard::InboundMode;
 
 use super::Problem;
 use crate::model::plan::{View, isolation};
@@ -33,31 +31,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     if is_new {
         problems.extend(missing_mutual_tls(view));
     }
-    let Some(wanted) = view.isolation else {
-        let audit = Firewall {
-            mode: Some(InboundMode::Audit),
-            ..Firewall::default()
-        };
-        if is_new && spec.components.nodeguard && spec.firewall == Firewall::default() {
-            let what = format!(
-                "{}, or accept open hosts with `firewall.mode: audit`",
-                isolation::OLD_BINARIES
-            );
-            problems.push(Code::Bundle.at("the bundle", true, what));
-            return problems;
-        }
-        let is_needed = spec.firewall != Firewall::default() && spec.firewall != audit
-            || spec.monitoring.is_some()
-            || spec.networks.wireguard == Some(true)
-            || isolation::current(view)
-                .is_some_and(|it| it != Isolation::settled(InboundMode::Audit, false));
-        problems.push(Code::Bundle.at("the bundle", is_needed, isolation::OLD_BINARIES));
-        return problems;
-    };
-    if !view.stack.supports_edge_role && !spec.firewall.expose.iter().all(Expose::is_basic) {
-        let what = "its node guard is too old for `to`, `track` and protocols without ports in `firewall.expose`: create a new bundle";
-        problems.push(Code::Bundle.at("the bundle", true, what));
-    }
+    let wanted = view.isolation;
     let is_planned = |place| view.sick.iter().all(|it| it.host.name != place);
     for (place, fix) in isolation::obstacles(view) {
         if wanted.wireguard && is_planned(place) {
@@ -81,21 +55,10 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
                 .get(ARP_FILTER)
                 .is_some_and(|it| it != "0")
         {
-            // The agent that replaces it came in the same release.
-            let is_replaced = view.stack.supports_edge_role;
-            let action = if is_replaced {
-                "it will be replaced with arp_ignore=1 on the host's uplink"
-            } else {
-                "turn it off, or create a new bundle"
-            };
             let what = format!(
-                "{ARP_FILTER} is on, which breaks ARP between hosts with WireGuard: {action}"
+                "{ARP_FILTER} is on, which breaks ARP between hosts with WireGuard: it will be replaced with arp_ignore=1 on the host's uplink"
             );
-            problems.push(Code::Wireguard.at(
-                &seen.host.name,
-                !is_replaced && wanted.is_switching(),
-                what,
-            ));
+            problems.push(Code::Wireguard.at(&seen.host.name, false, what));
         }
         if let Some(client) = isolation::unlisted_ssh_client(view, seen) {
             let what = format!(

@@ -2,6 +2,7 @@
 
 use agent::facts::FileFact;
 use agent::layout;
+use agent::release::{GatehouseRelease, PREVIOUS_VERSION};
 use config::cluster::{Gateway, IngressController};
 
 use super::Problem;
@@ -66,6 +67,13 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     }
     for seen in &view.hosts {
         let host = &seen.host.name;
+        if seen.facts.machine.release == Some(GatehouseRelease::Unsupported) {
+            let what = format!(
+                "it runs a Gatehouse release older than {PREVIOUS_VERSION}, which this one cannot upgrade: install Gatehouse \
+                 {PREVIOUS_VERSION}, and apply one of its bundles first"
+            );
+            problems.push(Code::Version.at(host, true, what));
+        }
         let change = view
             .etcd_on(seen)
             .status

@@ -12,19 +12,19 @@ pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
 use agent::call::Call;
 use agent::facts::Facts;
+use agent::release::GatehouseRelease;
 use agent::sha256;
 use anyhow::{Context as _, Result, ensure};
 use config::broker::parse_settings;
 use config::cluster::ClusterSpec;
 use config::platform::PlatformSpec;
-use linking::capability::Capability;
 
 use super::{Found, Wanted};
 use crate::host::site::Site;
@@ -67,21 +67,25 @@ impl Wanted {
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;
         check_recipients(&spec)?;
         let deny_list = deny_list::read(&spec)?;
+        let mut unsupported_releases = BTreeSet::new();
         for release in &catalog.releases {
             Wanted::check_bundle(&ClusterSpec {
                 version: release.kubernetes,
                 bundle: Some(release.bundle.clone()),
                 ..parse_settings(&catalog.cluster)?
             })?;
-            bundles.push(locate(&Bundle::open(&release.bundle)?));
+            let bundle = Bundle::open(&release.bundle)?;
+            if bundle.release() == GatehouseRelease::Unsupported {
+                unsupported_releases.insert(release.version);
+            }
+            bundles.push(locate(&bundle));
         }
         let path = &spec.bundle;
         let bundle = Bundle::open(path)?;
         let own_bundle = locate(&bundle);
         ensure!(
-            bundle.item("provisioner").is_some()
-                && !bundle.binary_lacks("provisioner", Capability::Platform),
-            "the Gatehouse binaries in {} are too old for edge hosts: create a new bundle",
+            bundle.item("provisioner").is_some(),
+            "{} lacks provisioner, which edge hosts need: create a new bundle",
             path.display()
         );
         let versions = bundle
@@ -91,7 +95,8 @@ impl Wanted {
             .map(|it| (it.name.clone(), it.version.clone()));
         let mut stack = Stack::choose(&spec.edge, &versions.collect())
             .map_err(|it| anyhow::anyhow!(it.join("\n")))?;
-        stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
+        stack.release = bundle.release();
+        let release = stack.release;
         if let Some(ca) = spec.acme.as_ref().and_then(|acme| acme.value.ca.as_ref()) {
             pki::read_ca(ca).context("acme.ca")?;
         }
@@ -103,36 +108,8 @@ impl Wanted {
             .map(pki::read_ca)
             .transpose()?
             .unwrap_or_default();
-        let [
-            has_generation,
-            has_unbind,
-            has_replication,
-            has_secrets_serial,
-            has_provider_adoption,
-            has_patches,
-            has_broker_addresses,
-        ] = [
-            Capability::Generation,
-            Capability::Unbind,
-            Capability::Replication,
-            Capability::SecretsSerial,
-            Capability::ProviderAdoption,
-            Capability::Patches,
-            Capability::SafeDefaults,
-        ]
-        .map(|it| !bundle.binary_lacks("provisioner", it));
         ensure!(
-            has_replication || spec.backups.is_none() && spec.edge.masters == spec.routers,
-            "the Gatehouse binaries in {} are too old for `internal` and `backups`: create a new bundle",
-            path.display()
-        );
-        ensure!(
-            spec.deny.is_empty() || !bundle.binary_lacks("nodeguard", Capability::DenyList),
-            "the node guard in {} is too old for `deny`: create a new bundle, or remove the setting",
-            path.display()
-        );
-        ensure!(
-            has_patches
+            release.is_current()
                 || spec
                     .broker
                     .value
@@ -142,45 +119,6 @@ impl Wanted {
             "the broker in {} is too old for the window `never`, and schedules no updates: create a new bundle, or remove the setting",
             path.display()
         );
-        let mut oidc = spec.broker.value.oidc.iter();
-        let has_login_options =
-            oidc.any(|it| it.share_refresh_token || !it.authorization_parameters.is_empty());
-        ensure!(
-            !has_login_options || !bundle.binary_lacks("provisioner", Capability::LoginOptions),
-            "the broker in {} is too old for `authorization_parameters` and `share_refresh_token` in `broker.oidc`: create a new bundle, or remove these settings",
-            path.display()
-        );
-        ensure!(
-            !spec.needs_current_host_provider()
-                || !bundle.binary_lacks("provisioner", Capability::HostZones),
-            "the broker in {} is too old for `openstack`, for the zones of the pool's hosts, and for plans with five masters or more than five workers: create a new bundle, or remove these settings",
-            path.display()
-        );
-        ensure!(
-            spec.served_dns().is_none() || !bundle.binary_lacks("router", Capability::NameServer),
-            "the router in {} is too old for `dns.serve`: create a new bundle, or remove the setting",
-            path.display()
-        );
-        let router = &spec.router.value;
-        for (is_set, capability, field) in [
-            (router.https.http3, Capability::Http3, "https.http3"),
-            (
-                router.tcp.ranges().next().is_some(),
-                Capability::TcpPorts,
-                "tcp",
-            ),
-            (
-                !router.postgres.is_empty(),
-                Capability::Postgres,
-                "postgres",
-            ),
-        ] {
-            ensure!(
-                !is_set || !bundle.binary_lacks("router", capability),
-                "the router in {} is too old for `router.{field}`: create a new bundle, or remove the setting",
-                path.display()
-            );
-        }
         if let Some(backups) = &spec.backups {
             ensure!(
                 bundle.item("restic").is_some(),
@@ -198,21 +136,17 @@ impl Wanted {
             bundle_files,
             router_ca,
             deny_list,
-            has_generation,
-            has_unbind,
-            has_replication,
-            has_secrets_serial,
-            has_provider_adoption,
-            has_patches,
-            has_broker_addresses,
+            release,
+            unsupported_releases,
         }));
         Ok(wanted)
     }
 
-    /// For a spec whose bundles have only their manifests, and so do not show what their binaries support.
-    pub(crate) fn set_capabilities(&mut self, has_replication: bool, has_patches: bool) {
+    /// For a spec whose bundles have only their manifests, and so do not show their release.
+    pub(crate) fn set_release(&mut self, release: GatehouseRelease) {
+        self.stack.release = release;
         if let Some(source) = self.platform.as_mut().and_then(Arc::get_mut) {
-            (source.has_replication, source.has_patches) = (has_replication, has_patches);
+            source.release = release;
         }
     }
 

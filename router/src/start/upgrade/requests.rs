@@ -80,15 +80,7 @@ pub fn request_upgrade(pid: Option<u32>) -> Result<Upgraded, RequestError> {
 /// # Errors
 /// See [`RequestError`].
 pub fn request_reload_or_upgrade(pid: Option<u32>) -> Result<Option<Upgraded>, RequestError> {
-    match send(pid, RELOAD_OR_UPGRADE) {
-        // An older version closes the connection after a request that it does not know.
-        Err(RequestError::NoResult { pid, source })
-            if source.kind() == io::ErrorKind::UnexpectedEof =>
-        {
-            request_upgrade(Some(pid)).map(Some)
-        }
-        result => result?.map_err(RequestError::Failed),
-    }
+    send(pid, RELOAD_OR_UPGRADE)?.map_err(RequestError::Failed)
 }
 
 /// Asks the same router to renew a certificate, and returns the result of [`Renewals::request`].

@@ -45,10 +45,6 @@ impl Site {
             serde_json::from_reader(bundle::open_item(&self.bundle, "bundle.json")?)?;
         let releases = self.home.join("releases");
         self.program = Some(binaries.join("provisioner"));
-        // Released provisioners install no packages, and their manuals ask for this one.
-        self.hosts
-            .iter()
-            .try_for_each(|host| host.install(&["btrfs-progs"]))?;
         let banner = self.provision(&["--version"], 0)?.stdout;
         let own_version = banner
             .split_whitespace()
@@ -66,11 +62,7 @@ impl Site {
             let target = release.join(field("name"));
             fs::create_dir_all(target.parent().unwrap_or(&release))?;
             if is_own {
-                let binary = binaries.join(field("name"));
-                // Releases before 0.2.0 have no separate agent.
-                if binary.exists() || field("name") != "provisioner-agent" {
-                    fs::copy(binary, target)?;
-                }
+                fs::copy(binaries.join(field("name")), target)?;
             } else {
                 io::copy(
                     &mut bundle::open_item(&self.bundle, field("name"))?,

@@ -13,6 +13,8 @@ use nix::sys::utsname::uname;
 use super::super::tree::Tree;
 use super::kernel;
 use crate::facts::{Load, Machine};
+use crate::layout;
+use crate::release::{BINARIES, GatehouseRelease};
 
 pub(in crate::host) fn look(tree: &Tree) -> Machine {
     let text = |path: &str| {
@@ -49,7 +51,19 @@ pub(in crate::host) fn look(tree: &Tree) -> Machine {
             available_memory_bytes: memory(&text("/proc/meminfo"), "MemAvailable:"),
             disk_bytes: free.map_or(0, |it| it.blocks() * it.fragment_size()),
         }),
+        release: release(tree),
     }
+}
+
+fn release(tree: &Tree) -> Option<GatehouseRelease> {
+    let paths = BINARIES
+        .iter()
+        .filter_map(|it| tree.at(&layout::program(it)).ok());
+    // Opening a named pipe would block.
+    let files = paths
+        .filter(|it| it.is_file())
+        .filter_map(|it| fs::File::open(it).ok());
+    files.map(GatehouseRelease::of).max()
 }
 
 /// The busy and the total time of all CPUs. The columns after `steal` are part of the first two (`proc_stat(5)`).

@@ -1,6 +1,6 @@
 //! Who may restore a deleted cluster, and from which backup.
 
-use config::broker::PlansFile;
+use config::broker::{PlansFile, Release};
 use tenant_api::without_zone;
 
 use super::{Order, plan, reshape};
@@ -9,7 +9,7 @@ use crate::model::clock::{rfc3339, rfc3339_seconds};
 use crate::model::parameters::invalid;
 use crate::model::record::{Backup, Cluster, OperationKind, Phase};
 use crate::model::rejection::Rejection;
-use crate::model::situation::Situation;
+use crate::model::situation::{Policy, Situation};
 
 /// A deleted cluster, ordered again under the order's instance ID.
 pub(crate) fn restore(
@@ -103,7 +103,13 @@ pub(crate) fn undelete(
             "the broker lacks the key of that backup; the operator must add it to `backups.key`",
         ));
     }
-    (cluster.release, cluster.restore_from) = (backup.release.clone(), Some(backup.file.clone()));
+    let release = release_for(backup, at.policy).ok_or_else(|| {
+        refuse(&format!(
+            "the bundle of that backup is too old to be installed; the operator must add a current bundle of Kubernetes 1.{} to the catalog's `releases`",
+            backup.release.kubernetes.minor
+        ))
+    })?;
+    (cluster.release, cluster.restore_from) = (release.clone(), Some(backup.file.clone()));
     (cluster.phase, cluster.is_settled, cluster.purge_at) = (Phase::Creating, false, None);
     (
         cluster.upgrade,
@@ -120,4 +126,26 @@ pub(crate) fn undelete(
     cluster.begin(OperationKind::Create, at.now);
     cluster.operation.request = Some(request);
     Ok(())
+}
+
+/// The backup's own release, or else the newest supported one with its minor version of Kubernetes, or with the next.
+fn release_for<'a>(backup: &'a Backup, policy: &'a Policy) -> Option<&'a Release> {
+    let own = &backup.release;
+    let supported = || {
+        policy
+            .releases
+            .iter()
+            .filter(|it| !policy.unsupported.contains(it))
+    };
+    let newest = |minor| {
+        supported().rfind(|it| it.kubernetes.minor == minor && it.kubernetes >= own.kubernetes)
+    };
+    if supported().any(|it| it == own) {
+        Some(own)
+    } else if policy.unsupported.contains(own) {
+        newest(own.kubernetes.minor).or_else(|| newest(own.kubernetes.minor + 1))
+    } else {
+        // It has left the catalog, so its bundle may be too old, or deleted.
+        newest(own.kubernetes.minor).or(Some(own))
+    }
 }

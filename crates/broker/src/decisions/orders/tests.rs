@@ -190,6 +190,37 @@ fn a_cluster_without_a_recorded_space_is_restored_by_its_instance_id_only() {
 }
 
 #[test]
+fn a_backup_of_an_unsupported_bundle_is_restored_onto_a_current_one() {
+    let restored = |offered: &[&str], unsupported: &[&str]| {
+        let releases =
+            |versions: &[&str]| versions.iter().map(|it| fixtures::release(it)).collect();
+        let usual = fixtures::at(MONDAY);
+        let policy = crate::model::situation::Policy {
+            config: usual.policy.config.clone(),
+            releases: releases(offered),
+            unsupported: releases(unsupported),
+            settings: usual.policy.settings.clone(),
+            keys: usual.policy.keys.clone(),
+            retired_keys: Vec::new(),
+        };
+        let mut cluster = deleted();
+        cluster.backups[0].release = fixtures::release("1.33.1");
+        let result = undelete(&mut cluster, None, &policy.at(usual.controls, MONDAY));
+        result.map_or_else(
+            |it| it.to_string(),
+            |()| cluster.release.version.to_string(),
+        )
+    };
+    let all = ["1.33.1", "1.33.2", "1.33.3", "1.34.0", "1.35.0"];
+    assert_eq!(restored(&all, &[]), "1.33.1");
+    assert_eq!(restored(&all, &all[..1]), "1.33.3");
+    assert_eq!(restored(&all, &all[..3]), "1.34.0");
+    assert!(restored(&all, &all[..4]).contains("add a current bundle of Kubernetes 1.33"));
+    assert_eq!(restored(&all[1..], &[]), "1.33.3");
+    assert_eq!(restored(&all[3..], &[]), "1.33.1");
+}
+
+#[test]
 fn a_backup_is_chosen_by_its_file_or_its_time() {
     let chosen = |wanted| {
         let mut cluster = deleted();

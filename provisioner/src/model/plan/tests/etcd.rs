@@ -230,7 +230,7 @@ fn the_kept_snapshot_survives_a_resumed_upgrade_and_a_rollback() {
 }
 
 #[test]
-fn the_next_change_keeps_a_new_snapshot_and_an_older_provisioners_upgrade_keeps_its_own() {
+fn the_next_change_keeps_a_new_snapshot_and_a_resumed_upgrade_keeps_its_own() {
     let mut world = cluster();
     world.release = 21;
     settle(&mut world, &MASTERS, &[11]).unwrap();
@@ -242,7 +242,6 @@ fn the_next_change_keeps_a_new_snapshot_and_an_older_provisioners_upgrade_keeps_
         world.simulate(step).unwrap();
     }
     assert_eq!(world.kept, Some((21, 21)), "{}", told(&plan));
-    world.files("h1").remove(kept::IN_PROGRESS);
     settle(&mut world, &MASTERS, &[11]).unwrap();
     assert_eq!(world.kept, Some((21, 21)));
 }

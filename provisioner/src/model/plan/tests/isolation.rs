@@ -10,7 +10,7 @@ use proptest::test_runner::Config;
 use serde_json::{Value, json};
 
 use super::world::{World, spec};
-use super::{MOST_ROUNDS, settle, told};
+use super::{MOST_ROUNDS, told};
 use crate::checks::health;
 use crate::model::plan::View;
 use crate::model::render::nodeguard::PEERS;
@@ -24,12 +24,22 @@ fn file() -> ClusterSpec {
     spec(&[1, 2], &[11, 12])
 }
 
-fn cluster(is_old: bool) -> World {
+fn cluster() -> World {
+    cluster_of(&file())
+}
+
+fn cluster_of(spec: &ClusterSpec) -> World {
     let mut world = World::default();
-    (world.has_wireguard, world.has_old_binaries) = (true, is_old);
-    settle(&mut world, &[1, 2], &[11, 12]).unwrap();
-    world.has_old_binaries = false;
+    world.has_wireguard = true;
+    apply(&mut world, spec, Worker::Healthy);
     world
+}
+
+/// A cluster that audits, and has no WireGuard.
+fn open_cluster() -> World {
+    let mut spec = file();
+    (spec.firewall.mode, spec.networks.wireguard) = (Some(InboundMode::Audit), Some(false));
+    cluster_of(&spec)
 }
 
 /// How packets travel between all pairs of hosts.
@@ -142,11 +152,11 @@ proptest! {
 
     #[test]
     fn hosts_reach_each_other_wherever_a_switch_is_interrupted_or_reversed(
-        is_old: bool,
+        is_open: bool,
         runs in prop::collection::vec((any::<Option<bool>>(), 0..60_usize, 0..4_usize), 1..5),
         last: bool,
     ) {
-        let (mut world, mut spec) = (cluster(is_old), file());
+        let (mut world, mut spec) = (if is_open { open_cluster() } else { cluster() }, file());
         for (wireguard, steps, h12) in runs.into_iter().chain([(Some(last), usize::MAX, 0)]) {
             spec.networks.wireguard = wireguard;
             let h12 = [Worker::Healthy, Worker::Healthy, Worker::Sick, Worker::Unreachable][h12];
@@ -163,11 +173,11 @@ proptest! {
 }
 
 #[test]
-fn a_new_cluster_is_isolated_and_an_old_one_enforces_after_a_quiet_day() {
+fn a_new_cluster_is_isolated_and_an_open_one_enforces_after_a_quiet_day() {
     let state = |world: &World| (world.guard("h11").inbound.unwrap().mode, paths(world)[0]);
-    assert_eq!(state(&cluster(false)), (InboundMode::Enforce, Some(true)));
-    let (mut world, mut spec) = (cluster(true), file());
-    assert_eq!(world.guard("h11").inbound, None);
+    assert_eq!(state(&cluster()), (InboundMode::Enforce, Some(true)));
+    let (mut world, mut spec) = (open_cluster(), file());
+    assert_eq!(state(&world), (InboundMode::Audit, Some(false)));
     apply(&mut world, &spec, Worker::Healthy);
     assert_eq!(state(&world), (InboundMode::Audit, Some(true)));
     let flow = json!([{"source": "10.0.0.9", "protocol": "tcp", "port": 9100, "packets": 1}]);
@@ -201,7 +211,7 @@ fn ssh_admits_the_managers_and_remembers_whoever_has_applied() {
         let from = world.guard(host).inbound.unwrap().ssh.from;
         Vec::from_iter(from.iter().map(|it| it.base().to_string()))
     };
-    let (mut world, mut spec) = (cluster(false), file());
+    let (mut world, mut spec) = (cluster(), file());
     let router = spec.routers[0].addresses[0].base().to_string();
     for client in ["198.51.100.1", "198.51.100.2"] {
         world.tamper = Rc::new(move |host, facts| {
@@ -232,7 +242,7 @@ fn ssh_admits_the_managers_and_remembers_whoever_has_applied() {
 
 #[test]
 fn a_sick_worker_learns_of_other_hosts_and_one_that_missed_a_change_is_named() {
-    let (mut world, spec) = (cluster(false), spec(&[1, 2], &[12, 13]));
+    let (mut world, spec) = (cluster(), spec(&[1, 2], &[12, 13]));
     apply(&mut world, &spec, Worker::Sick);
     assert_eq!(problems_of_h12(&mut world, &spec), [""; 0]);
     assert_eq!(world.is_encrypted("h13", "h12"), Some(true));
@@ -254,7 +264,7 @@ fn a_guard_that_runs_but_does_not_follow_its_files_is_reported_and_reloaded() {
         ("confirmed", "pending"),
         ("confirmed", "rolled-back"),
     ] {
-        let mut world = cluster(false);
+        let mut world = cluster();
         world.tamper = Rc::new(move |host, facts| {
             let status = &mut facts.commands.get_mut("guard").unwrap().stdout;
             if host == "h12" {
@@ -275,7 +285,7 @@ fn a_guard_that_runs_but_does_not_follow_its_files_is_reported_and_reloaded() {
 
 #[test]
 fn protection_is_never_lost_silently_and_the_operator_is_not_locked_out() {
-    let (mut world, mut spec) = (cluster(false), file());
+    let (mut world, mut spec) = (cluster(), file());
     world.tamper = Rc::new(|_, facts| facts.setup.ssh_client = "10.0.0.9".parse().ok());
     for (listed, is_blocked) in [("10.0.0.8/31", false), ("10.0.0.8", true)] {
         spec.firewall.ssh_from = Some(vec![listed.parse().unwrap()]);
@@ -286,16 +296,11 @@ fn protection_is_never_lost_silently_and_the_operator_is_not_locked_out() {
     }
     world.has_wireguard = false;
     assert!(is_refused(&mut world, &file(), "wireguard-go"));
-    for is_old in [false, true] {
-        let mut world = cluster(is_old);
-        world.has_old_binaries = true;
-        assert_eq!(is_refused(&mut world, &file(), "too old"), !is_old);
-    }
 }
 
 #[test]
 fn cluster_dns_may_use_a_name_server_that_is_closed_to_pods() {
-    let (mut world, mut spec) = (cluster(false), file());
+    let (mut world, mut spec) = (cluster(), file());
     let servers = ["169.254.0.53", "10.0.0.53", "192.0.2.53"];
     world.tamper = Rc::new(move |_, facts| {
         facts.setup.name_servers = servers.map(|it| it.parse().unwrap()).into()
@@ -308,7 +313,7 @@ fn cluster_dns_may_use_a_name_server_that_is_closed_to_pods() {
 
 #[test]
 fn a_cloned_host_does_not_take_the_tunnel_of_its_original() {
-    let mut world = cluster(false);
+    let mut world = cluster();
     let [clone, original] = [11, 12].map(|it| String::from(PublicKey([it; 32])));
     world.tamper = Rc::new(move |_, facts| {
         let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
@@ -327,7 +332,7 @@ fn a_cloned_host_does_not_take_the_tunnel_of_its_original() {
 
 #[test]
 fn a_host_with_a_new_key_is_named() {
-    let mut world = cluster(false);
+    let mut world = cluster();
     let [old, new] = [12, 99].map(|it| String::from(PublicKey([it; 32])));
     world.tamper = Rc::new(move |_, facts| {
         let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
@@ -339,7 +344,7 @@ fn a_host_with_a_new_key_is_named() {
 
 #[test]
 fn a_router_address_that_will_be_blocked_is_named() {
-    let (mut world, mut spec) = (cluster(false), file());
+    let (mut world, mut spec) = (cluster(), file());
     for (listed, is_named) in [
         ("10.0.0.11", false),
         ("10.0.0.8/29", false),
@@ -356,7 +361,7 @@ fn a_router_address_that_will_be_blocked_is_named() {
 
 #[test]
 fn a_list_that_would_block_a_router_never_takes_effect() {
-    let (mut world, mut spec) = (cluster(false), file());
+    let (mut world, mut spec) = (cluster(), file());
     spec.routers[0].addresses = vec!["10.0.0.8/29".parse().unwrap()];
     apply(&mut world, &spec, Worker::Healthy);
     for (listed, source, is_blocked) in [
@@ -386,7 +391,7 @@ fn a_list_that_would_block_a_router_never_takes_effect() {
 
 #[test]
 fn reachable_hosts_get_routers_and_keys_while_a_master_is_dead() {
-    let (mut world, mut spec) = (cluster(false), file());
+    let (mut world, mut spec) = (cluster(), file());
     assert_eq!(apply_without("h1", &mut world, &spec), "");
     spec.routers[0].addresses = vec!["10.0.0.99".parse().unwrap()];
     let [dead, old, new] = [1, 12, 99].map(|it| String::from(PublicKey([it; 32])));
@@ -410,7 +415,7 @@ fn reachable_hosts_get_routers_and_keys_while_a_master_is_dead() {
 
 #[test]
 fn while_a_master_is_dead_no_host_joins_and_only_an_abandoned_worker_leaves() {
-    let mut world = cluster(false);
+    let mut world = cluster();
     let smaller = spec(&[1, 2], &[11]);
     let (mut moved, mut renamed) = (file(), file());
     moved.masters[0].address = "10.0.7.99".parse().unwrap();
@@ -436,10 +441,32 @@ fn while_a_master_is_dead_no_host_joins_and_only_an_abandoned_worker_leaves() {
 }
 
 #[test]
-fn a_new_cluster_lacks_default_deny_only_if_its_file_says_so() {
-    let (mut world, mut spec) = (World::default(), file());
-    world.has_old_binaries = true;
-    assert!(is_refused(&mut world, &spec, "too old"));
-    spec.firewall.mode = Some(InboundMode::Audit);
-    assert!(!is_refused(&mut world, &spec, "too old"));
+fn a_host_of_an_unsupported_release_is_refused_with_the_release_to_install_first() {
+    use agent::release::GatehouseRelease::{Current, Previous, Unsupported};
+    let mut world = cluster();
+    for release in [Unsupported, Previous, Current] {
+        world.tamper = Rc::new(move |_, facts| facts.machine.release = Some(release));
+        assert_eq!(
+            is_refused(&mut world, &file(), "install Gatehouse 0.3.0"),
+            release == Unsupported
+        );
+    }
+}
+
+#[test]
+fn a_damaged_list_of_hosts_is_reported() {
+    let mut world = cluster();
+    let is_reported = |world: &mut World| {
+        let problems = world.look(&file(), |view| preflight::problems(view, 0));
+        problems
+            .iter()
+            .any(|it| it.what.contains("hosts.json is damaged"))
+    };
+    assert!(!is_reported(&mut world));
+    world.tamper = Rc::new(|_, facts| {
+        if let Some(list) = facts.commands.get_mut(crate::model::state::records::QUERY) {
+            list.stdout.truncate(9);
+        }
+    });
+    assert!(is_reported(&mut world));
 }

@@ -49,7 +49,6 @@ fn survey_items(world: &mut World, spec: &ClusterSpec) -> usize {
     })
 }
 
-/// The figures are in `docs/results/broker.md`.
 #[test]
 fn the_work_grows_at_most_linearly_and_a_new_worker_restarts_nothing_elsewhere() {
     let [small, large] = [10, 100].map(|workers| {

@@ -84,8 +84,6 @@ pub(super) struct World {
     pub(super) kept: Option<(u16, u16)>,
     /// Whether the hosts support WireGuard.
     pub(super) has_wireguard: bool,
-    /// Whether the bundle is from a release without default deny.
-    pub(super) has_old_binaries: bool,
     /// Changes what hosts report.
     pub(super) tamper: Rc<Tamper>,
 }
@@ -116,7 +114,6 @@ impl Default for World {
             inventory: Vec::new(),
             kept: None,
             has_wireguard: false,
-            has_old_binaries: false,
             tamper: Rc::new(|_, _| {}),
         }
     }
@@ -177,7 +174,6 @@ impl World {
         spec.version.minor = self.release;
         let spec = &spec;
         let mut stack = Stack::choose(spec, &BTreeMap::new()).unwrap();
-        stack.has_old_binaries = self.has_old_binaries;
         if self.storage.is_enabled {
             stack
                 .versions
@@ -661,9 +657,8 @@ impl World {
             etcd::Change::Keep => {
                 let releases = || self.api.values().copied();
                 self.kept = releases().min().zip(releases().max());
-                for path in [kept::DESCRIPTION, kept::IN_PROGRESS] {
-                    self.files(host).insert(path.to_owned(), file(""));
-                }
+                self.files(host)
+                    .insert(kept::IN_PROGRESS.to_owned(), file(""));
             }
             etcd::Change::Complete => drop(self.files(host).remove(kept::IN_PROGRESS)),
             etcd::Change::Seal => {

@@ -9,7 +9,7 @@ use crate::model::render::manifest::{Manifest, SERVICE, object};
 
 pub(super) const ADDON: Addon = Addon {
     name: "control-plane-endpoints",
-    enabled: Enabled::When(|_, stack| !stack.has_old_binaries),
+    enabled: Enabled::Always,
     components: &[],
     manifest: |it| Some(manifest(it.spec)),
 };

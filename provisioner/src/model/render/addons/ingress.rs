@@ -8,7 +8,6 @@ mod fallback;
 mod forwarded;
 mod ingress_nginx;
 pub(crate) mod mutual_tls;
-pub(crate) mod old_pods;
 
 pub use agent::ingress_guard::CLASS;
 use agent::sha256;

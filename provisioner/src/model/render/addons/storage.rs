@@ -37,12 +37,10 @@ fn manifest(input: &Input<'_>) -> Manifest {
     }
     let fields = json!({"provisioner": PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true});
     let mut class = object(["storage.k8s.io/v1", "StorageClass"], None, CLASS, fields);
-    if input.stack.supports_volume_snapshots {
-        let mut other = class.clone();
-        other["metadata"]["name"] = CLASS_WITHOUT_BACKUP.into();
-        other["parameters"] = json!({"backup": "false"});
-        objects.push(other);
-    }
+    let mut other = class.clone();
+    other["metadata"]["name"] = CLASS_WITHOUT_BACKUP.into();
+    other["parameters"] = json!({"backup": "false"});
+    objects.push(other);
     let is_default = input.spec.volumes.is_none().to_string();
     class["metadata"]["annotations"] =
         json!({"storageclass.kubernetes.io/is-default-class": is_default});

@@ -12,11 +12,10 @@ use super::{
     Platform, REGISTRY_PORT, REPLICATION_PORT, Record, SshKey, etcd_endpoints, etcd_store, merged,
     secret, trusted_cas, words,
 };
-use crate::model::render::{at, authority, empty, etcd, live, unit_file, yaml};
+use crate::model::render::{at, authority, empty, live, unit_file, yaml};
 
 pub(crate) const CONFIG: &str = "/etc/gatehouse/broker.yaml";
 pub(crate) const PLANS: &str = "/etc/gatehouse/plans.yaml";
-pub(crate) const FENCE_UNIT: &str = "gatehouse-broker-fence.service";
 pub(crate) const POOL: &str = "/etc/gatehouse/pool.yaml";
 pub(crate) const OPENSTACK: &str = "/etc/gatehouse/openstack.yaml";
 const TOKEN: &str = "/etc/gatehouse/secrets/broker.token";
@@ -35,17 +34,8 @@ pub(crate) fn component(platform: &Platform, host: &Host) -> Component {
     let (source, record) = (&platform.source, &platform.record);
     // There it finds the agent beside its own binary.
     let directory = &source.own_bundle;
-    let mut unit = include_str!("../../../../systemd/gatehouse-broker.service")
+    let unit = include_str!("../../../../systemd/gatehouse-broker.service")
         .replace("/usr/local/bin", directory);
-    if platform.has_etcd && !platform.has_shared_broker() {
-        unit = unit.replace(
-            "\nExecStart=",
-            &format!(
-                "\nExecStartPre=+/bin/sh -c '{}'\nExecStart=",
-                quorum_check()
-            ),
-        );
-    }
     let read_at_start = |path: &str, text: &str| File {
         live: false,
         ..secret(path, text, BROKER_USER)
@@ -102,7 +92,7 @@ pub(crate) fn component(platform: &Platform, host: &Host) -> Component {
             ca: None,
             identity: None,
         }),
-        interrupts: Some(match platform.has_shared_broker() {
+        interrupts: Some(match platform.has_etcd {
             true => {
                 "this broker's operations, which another resumes; changes of `catalog.cluster` are then rolled out to all clusters"
             }
@@ -167,7 +157,7 @@ fn registry_ca(serial: u32) -> String {
 
 /// The field `store` of the broker's and the pool's files.
 fn shared_store(platform: &Platform) -> Value {
-    if !platform.has_shared_broker() {
+    if !platform.has_etcd {
         return json!({});
     }
     json!({"store": etcd_store(&etcd_endpoints(platform), BROKER_STORE_TLS)})
@@ -180,30 +170,6 @@ pub(crate) fn configs_for(platform: &Platform, endpoint: &str, state: &str) -> [
     let mut broker = config(platform, &platform.broker);
     broker["store"] = Value::Null;
     [broker, json!({"hosts": []})].map(|it| yaml::document(&merged(&it, own.clone())))
-}
-
-/// For a release whose broker cannot run on several hosts. It kills the broker when its host loses etcd's quorum, because the
-/// operator may restore it on another host.
-pub(super) fn fence() -> Component {
-    let unit = format!(
-        "[Unit]\nDescription=Stop the Gatehouse broker while this host has no etcd quorum\n\n\
-         [Service]\nExecStart=/bin/sh -c 'while sleep 10; do {} || systemctl kill --signal=KILL {BROKER_UNIT}; done'\nRestart=always\n\n\
-         [Install]\nWantedBy=multi-user.target\n",
-        quorum_check()
-    );
-    Component {
-        files: vec![unit_file(FENCE_UNIT, unit)],
-        unit: Some(FENCE_UNIT),
-        ..empty("broker fence")
-    }
-}
-
-/// A linearizable read from the local member. The retries outlast its restart or an election.
-fn quorum_check() -> String {
-    let read = etcd::etcdctl(&["get", "fence"]).join(" ");
-    format!(
-        "(for _ in 1 2 3 4; do {read} && exit; sleep 5; done; echo this host has no etcd quorum; exit 1)"
-    )
 }
 
 fn config(platform: &Platform, host: &Host) -> Value {
@@ -228,8 +194,8 @@ fn config(platform: &Platform, host: &Host) -> Value {
         if let Some(marketplace) = it.marketplace {
             account["marketplace"] = json!(marketplace);
         }
-        // The broker of an older bundle rejects the field.
-        if it.locked && platform.source.has_patches {
+        // The broker of the previous release rejects the field.
+        if it.locked && platform.source.release.is_current() {
             account["locked"] = json!(true);
         }
         for (field, groups) in [
@@ -260,7 +226,7 @@ fn config(platform: &Platform, host: &Host) -> Value {
         "provider": spec.provider.as_ref().map_or(&built_in, |it| &it.fields),
         "backups": {"key": BACKUP_KEY},
     });
-    if platform.record.generation > 0 && platform.source.has_generation {
+    if platform.record.generation > 0 {
         generated["generation"] = platform.record.generation.into();
     }
     if platform.record.secrets_serial > 0 {
@@ -270,7 +236,7 @@ fn config(platform: &Platform, host: &Host) -> Value {
     if platform.record.is_restoring {
         generated["maintenance"] = json!({"replace_after": 0});
     }
-    if platform.has_shared_broker() {
+    if platform.has_etcd {
         generated["replication"] =
             json!({"name": host.name, "listen": at(host.address, REPLICATION_PORT)});
     }
@@ -314,7 +280,7 @@ fn plans(platform: &Platform) -> Value {
             )),
         );
     }
-    if source.has_broker_addresses {
+    if source.release.is_current() {
         plans = merged(
             &plans,
             json!({"cluster": {"brokers": platform.broker_addresses()}}),

@@ -36,7 +36,7 @@ pub(crate) struct Record {
     pub operator_token: String,
     pub acme_key: String,
     pub backup_key: String,
-    /// The broker's. Releases up to 0.2.0 keep it only in its home directory.
+    /// The broker's. `None` until the first run has generated it, or has read it from a backup.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ssh_key: Option<SshKey>,
     #[serde(default, skip_serializing_if = "is_default")]

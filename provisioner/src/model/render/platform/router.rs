@@ -71,8 +71,7 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
     files.extend(has_http3.then(|| live("/etc/sysctl.d/10-gatehouse-router.conf", UDP_BUFFERS)));
     files.extend(trusted_cas().map(|it| File { live: true, ..it }));
     files.extend(platform.uploads("router", ROUTER_USER));
-    // The binary comes from the bundle, and may be too old for the flag.
-    let upgrade = r#"! systemctl is-active --quiet "$0" || "$1" upgrade $("$1" upgrade --help | grep -om1 -e --if-needed) --pid "$(systemctl show --value --property=MainPID "$0")""#;
+    let upgrade = r#"! systemctl is-active --quiet "$0" || "$1" upgrade --if-needed --pid "$(systemctl show --value --property=MainPID "$0")""#;
     Component {
         files,
         prunes: Some("/etc/gatehouse/files/router"),
@@ -163,7 +162,7 @@ fn store(platform: &Platform) -> Value {
         return json!("embedded");
     }
     let mut store = etcd_store(&etcd_endpoints(platform), STORE_TLS);
-    if platform.has_shared_broker() {
+    if platform.has_etcd {
         // Only etcd's root may, so the brokers do.
         store["etcd"]["compaction"] = 0.into();
     }

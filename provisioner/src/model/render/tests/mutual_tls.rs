@@ -1,10 +1,9 @@
 //! Registrars and controllers at each stage of mutual TLS.
 
-use config::cluster::IngressController;
 use serde_json::Value;
 
 use super::*;
-use crate::model::stack::ingress::{ALL, image};
+use crate::model::stack::ingress::ALL;
 use crate::model::stack::mutual_tls::Stage;
 
 fn cluster(stage: Stage, more: &str) -> Cluster {
@@ -64,7 +63,7 @@ fn old_pods_can_load_the_config_map_and_pods_are_replaced_only_once() {
 }
 
 #[test]
-fn pods_of_0_2_0_keep_their_relay_until_they_are_replaced() {
+fn pods_with_a_relay_serve_until_they_are_replaced() {
     let cluster = cluster(Stage::Enforced, "");
     for config in objects(&cluster, "ConfigMap").map(|it| it.to_string()) {
         for kept in ["include /etc/gatehouse-routers/*.conf;", "127.0.0.2 0;"] {
@@ -78,58 +77,6 @@ fn pods_of_0_2_0_keep_their_relay_until_they_are_replaced() {
         let mut objects = manifest.objects.iter();
         assert!(objects.all(|it| it["metadata"]["name"] != *name));
     }
-}
-
-/// Returns a cluster with both controllers, and its objects with the pods of 0.2.0.
-fn cluster_of_0_2_0(stage: Stage) -> (Cluster, Vec<Value>) {
-    let mut cluster = cluster(stage, "");
-    cluster.stack.ingress = ALL.to_vec();
-    cluster.stack.old_ingress_pods = ALL.to_vec();
-    let manifests = cluster.manifests().into_iter();
-    let live = manifests.flat_map(|it| it.objects).collect();
-    cluster.stack.old_ingress_pods.clear();
-    (cluster, live)
-}
-
-fn kept_controllers(cluster: &Cluster, live: &[Value]) -> Vec<IngressController> {
-    ingress::old_pods::controllers(&cluster.spec, &cluster.stack, &cluster.images, live)
-}
-
-#[test]
-fn pods_of_0_2_0_stay_through_changes_that_do_not_replace_pods() {
-    for stage in [Stage::Off, Stage::Listening, Stage::Enforced] {
-        let (mut cluster, mut live) = cluster_of_0_2_0(stage);
-        assert_eq!(kept_controllers(&cluster, &live), ALL, "{stage:?}");
-        cluster.spec.routers.clear();
-        for set in live.iter_mut().filter(|it| it["kind"] == "DaemonSet") {
-            let annotations = &mut set["spec"]["template"]["metadata"]["annotations"];
-            annotations["kubectl.kubernetes.io/restartedAt"] = "2027-01-01T00:00:00Z".into();
-        }
-        assert_eq!(kept_controllers(&cluster, &live), ALL, "{stage:?}");
-    }
-}
-
-#[test]
-fn a_change_that_replaces_the_pods_of_0_2_0_brings_the_current_ones_for_good() {
-    let changes: [fn(&mut Cluster); 5] = [
-        |it| it.stack.mutual_tls.router_ca = "another".into(),
-        |it| it.stack.mutual_tls.stage = Stage::Off,
-        |it| it.stack.linkerd = true,
-        |it| it.images = ALL.map(|it| (image(it).into(), "newer".into())).into(),
-        |it| {
-            it.spec.ingress_config.f5 = vec![("key".into(), "value".into())];
-            it.spec.ingress_config.ingress_nginx = vec![("key".into(), "value".into())];
-        },
-    ];
-    for (number, change) in changes.into_iter().enumerate() {
-        let (mut cluster, live) = cluster_of_0_2_0(Stage::Enforced);
-        change(&mut cluster);
-        assert_eq!(kept_controllers(&cluster, &live), [], "change {number}");
-    }
-    let (cluster, _) = cluster_of_0_2_0(Stage::Enforced);
-    let current = Vec::from_iter(cluster.manifests().into_iter().flat_map(|it| it.objects));
-    assert_eq!(kept_controllers(&cluster, &current), []);
-    assert_eq!(kept_controllers(&cluster, &[]), []);
 }
 
 #[test]

@@ -44,7 +44,7 @@ fn every_certificate_is_renewed_and_a_worker_gets_only_its_own() {
 #[test]
 fn an_older_bundle_gets_no_renewal() {
     let mut cluster = Cluster::new(CLUSTERED, 36, None);
-    cluster.stack.supports_renewal = false;
+    cluster.stack.release = agent::release::GatehouseRelease::Previous;
     for (_, _, components) in cluster.hosts() {
         assert_eq!(settings(&components), None);
     }

@@ -32,12 +32,7 @@ fn ready(routes: &[(&str, u16, bool)]) -> Router {
 }
 
 /// For a cluster that serves, unless `recorded` is `None`.
-fn decide(
-    spec: &ClusterSpec,
-    recorded: Option<Stage>,
-    old_binaries: bool,
-    routers: &[Router],
-) -> Decision {
+fn decide(spec: &ClusterSpec, recorded: Option<Stage>, routers: &[Router]) -> Decision {
     let mut facts = Facts::default();
     if let Some(stage) = recorded {
         let stdout = serde_json::json!({"stage": stage, "router_ca": "old"}).to_string();
@@ -57,7 +52,7 @@ fn decide(
     let routers = routers
         .iter()
         .map(|it| ("https://edge".to_owned(), it.clone()));
-    Decision::new(spec, old_binaries, &facts, Routers(routers.collect()))
+    Decision::new(spec, &facts, Routers(routers.collect()))
 }
 
 #[test]
@@ -67,14 +62,12 @@ fn a_new_cluster_enforces_at_once_if_every_router_is_known_to_be_ready() {
         ("", 1, vec![ready(&[])], Enforced),
         ("", 2, vec![ready(&[])], Off),
         ("", 2, vec![ready(&[]), unknown()], Off),
-        ("", 2, vec![ready(&[]), Router::TooOld], Off),
         ("mutual_tls: true", 3, vec![ready(&[]), unknown()], Enforced),
         ("mutual_tls: true", 1, vec![unknown()], Off),
-        ("mutual_tls: true", 2, vec![ready(&[]), Router::TooOld], Off),
     ] {
         let mut spec = spec(edge);
         spec.routers = vec![spec.routers[0].clone(); listed];
-        let decision = decide(&spec, None, false, &routers);
+        let decision = decide(&spec, None, &routers);
         assert_eq!(
             (decision.now.stage, decision.next),
             (stage, None),
@@ -85,12 +78,11 @@ fn a_new_cluster_enforces_at_once_if_every_router_is_known_to_be_ready() {
 }
 
 #[test]
-fn old_or_unreachable_routers_never_downgrade_a_cluster() {
+fn unreachable_routers_never_downgrade_a_cluster() {
     for stage in [Listening, Announced, Enforced] {
-        for router in [Router::TooOld, Router::Unknown("down".to_owned())] {
-            let Decision { now, next, .. } = decide(&spec(""), Some(stage), false, &[router]);
-            assert_eq!((now.stage, &*now.router_ca, next), (stage, "old", None));
-        }
+        let router = Router::Unknown("down".to_owned());
+        let Decision { now, next, .. } = decide(&spec(""), Some(stage), &[router]);
+        assert_eq!((now.stage, &*now.router_ca, next), (stage, "old", None));
     }
 }
 
@@ -99,14 +91,11 @@ fn masters_without_a_record_keep_what_the_workers_announce() {
     let spec = spec("");
     let routers = [
         ready(&[(&registrar::apps_pattern(&spec), 31390, true)]),
-        Router::TooOld,
+        Router::Unknown("down".to_owned()),
     ];
-    assert_eq!(decide(&spec, None, false, &routers).now.stage, Announced);
+    assert_eq!(decide(&spec, None, &routers).now.stage, Announced);
     // An earlier stage would restart the ingress pods twice, and open their old port meanwhile.
-    assert_eq!(
-        decide(&spec, None, false, &routers[..1]).now.stage,
-        Enforced
-    );
+    assert_eq!(decide(&spec, None, &routers[..1]).now.stage, Enforced);
 }
 
 #[test]
@@ -115,7 +104,6 @@ fn a_custom_route_stops_the_stage_that_would_break_it() {
         let decision = decide(
             &spec(""),
             Some(stage),
-            false,
             &[ready(&[("www.acme.org", port, false)])],
         );
         assert_eq!((decision.now.stage, decision.next), (stage, None));
@@ -128,15 +116,15 @@ proptest! {
     #[test]
     fn every_round_serves_the_route_of_the_round_before(
         start in 0..4_usize,
-        edits in prop::collection::vec((0..4_usize, 1..5_usize), 1..8),
+        edits in prop::collection::vec((0..3_usize, 1..5_usize), 1..8),
     ) {
         let mut recorded = STAGES[start];
         let mut route = (recorded.port(&spec("")), recorded.is_announced());
         for (setting, rounds) in edits {
-            let spec = spec(["", "", "mutual_tls: false", "apps: {passthrough: true}"][setting]);
+            let spec = spec(["", "mutual_tls: false", "apps: {passthrough: true}"][setting]);
             for round in 1..=rounds {
                 let routers = [ready(&[(&registrar::apps_pattern(&spec), route.0, route.1)])];
-                let Decision { now, next, .. } = decide(&spec, Some(recorded), setting == 1, &routers);
+                let Decision { now, next, .. } = decide(&spec, Some(recorded), &routers);
                 prop_assert!(now.stage.serves(route.0, route.1), "{:?}, {:?}", now, route);
                 route = (now.stage.port(&spec), now.stage.is_announced());
                 recorded = next.unwrap_or(now.stage);

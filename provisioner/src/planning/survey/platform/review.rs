@@ -6,6 +6,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use agent::release::PREVIOUS_VERSION;
+use broker::model::record::Phase;
 use config::cluster::Version;
 use config::secret::without_secrets;
 use serde::Deserialize;
@@ -34,7 +36,7 @@ pub(crate) struct Cluster {
     pub tenant: String,
     pub plan: String,
     pub release: Version,
-    pub phase: broker::model::record::Phase,
+    pub phase: Phase,
 }
 
 /// An entry of `pool status --json`.
@@ -195,6 +197,19 @@ impl Review<'_> {
                     ),
                 );
             }
+        }
+        let all = self.usage.clusters.iter();
+        let outdated = Vec::from_iter(all.filter(|it| {
+            it.phase == Phase::Running && self.source.unsupported_releases.contains(&it.release)
+        }));
+        if !outdated.is_empty() && self.source.release.is_current() {
+            let what = format!(
+                "a bundle that is older than Gatehouse {PREVIOUS_VERSION} is in use by {}, which the new broker could neither repair nor \
+                 upgrade: first run `provisioner fleet upgrade` to a bundle of {PREVIOUS_VERSION}",
+                described(&outdated)
+            );
+            // A restore must finish, whatever its clusters run.
+            report("catalog", !self.record.is_restoring, what);
         }
         let has_public_registry = spec.registry_from.is_none() && !self.record.has_private_registry;
         if has_public_registry && !self.source.deny_list.is_empty() {

@@ -41,14 +41,12 @@ pub(crate) fn prepare_round(
     record: &mut Record,
     request: &RotationRequest,
     view: &View<'_>,
-    source: &Source,
     backup_key: impl Fn() -> String,
 ) -> Result<()> {
-    resume_unrecorded_ca_rotation(record, view);
     add_request(record, request, backup_key)?;
     record.rotation.is_part_of_restore |=
         record.is_restoring && !record.rotation.ca_stages.is_empty();
-    record.secrets_serial = secrets_serial(record, request, view, source);
+    record.secrets_serial = secrets_serial(record, request, view);
     if changes_trusted_cas(record) {
         // Also when a stage is repeated, because some clusters may have got the previous serial before the CAs changed.
         record.rotation.ca_serial += 1;
@@ -84,30 +82,9 @@ fn add_request(
     Ok(())
 }
 
-/// Earlier releases kept the stages of a rotation only in memory. Repeating a stage that is complete changes no key.
-fn resume_unrecorded_ca_rotation(record: &mut Record, view: &View<'_>) {
-    let first_present = view
-        .masters()
-        .find(|seen| !record.absent.contains(&seen.host.name));
-    let has_two_cas =
-        first_present.is_some_and(|seen| seen.facts.authorities.values().any(|cas| cas.len() > 1));
-    if has_two_cas && record.rotation.ca_stages.is_empty() {
-        record.rotation.ca_stages = CaStage::ALL.into();
-    }
-}
-
-fn secrets_serial(
-    record: &Record,
-    request: &RotationRequest,
-    view: &View<'_>,
-    source: &Source,
-) -> u64 {
-    if !source.has_secrets_serial {
-        // That bundle's provisioner could not read the record otherwise.
-        return 0;
-    }
+fn secrets_serial(record: &Record, request: &RotationRequest, view: &View<'_>) -> u64 {
     let current = match record.secrets_serial {
-        // The stores keep their serial while the platform runs an older bundle.
+        // A record from a backup may lack the serial that the stores have.
         0 => stored_secrets_serials(view).into_iter().max().unwrap_or(0),
         serial => serial,
     };

@@ -6,16 +6,12 @@ use anyhow::Result;
 use broker::storage::key::RETIRED;
 use clap::ValueEnum;
 use config::platform::PlatformSpec;
-use config::pool::parse_host_key;
 use registry_client::hex::to_hex;
 use registry_client::token::TokenKind;
 use serde::{Deserialize, Serialize};
 
 use crate::host::remote::key;
-use crate::model::plan::View;
-use crate::model::render::platform::broker::SSH_KEY;
 use crate::model::render::platform::{CaStage, Record, SshKey};
-use crate::phases::platform::PUBLIC_KEY;
 
 /// What `provisioner platform rotate` replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -67,17 +63,6 @@ pub(crate) fn replace(
         Secret::AcmeKey => record.rotation.next_acme_key = Some(random::<32>()),
     }
     Ok(())
-}
-
-/// The key that a broker of 0.2.0 has made for itself.
-pub(crate) fn installed_ssh_key(view: &View<'_>, record: &Record) -> Option<SshKey> {
-    let seen = view
-        .masters()
-        .find(|it| Some(&it.host.name) == record.broker.as_ref())?;
-    Some(SshKey {
-        private: seen.facts.answer(SSH_KEY)?.to_owned(),
-        public: parse_host_key(seen.facts.answer(PUBLIC_KEY)?).ok()?,
-    })
 }
 
 pub(crate) fn new_ssh_key() -> Result<SshKey> {

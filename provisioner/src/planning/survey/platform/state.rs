@@ -114,10 +114,6 @@ pub(crate) fn starting_record(
     if source.spec.routers.iter().all(|it| is_private(it.address)) {
         record.change(|it| it.has_private_registry = true);
     }
-    ensure!(
-        source.has_replication || !record.has_shared_broker,
-        "the brokers' records are in etcd, and the platform's bundle is too old for that: set `bundle` to a new one"
-    );
     if !record.absent.is_empty() {
         // A host that was left out may have missed a rotation.
         let mut present = view
@@ -243,7 +239,7 @@ fn check_hosts(view: &View<'_>, source: &Source, record: &Record) -> Result<()> 
         .find(|it| Some(&it.name) == record.broker.as_ref())
     {
         bail!(
-            "{} has the only copy of the broker's records: keep it until the file has several hosts and a new bundle, and apply",
+            "{} has the only copy of the broker's records: keep it until the file has several hosts, and apply",
             host.name
         );
     }

@@ -43,13 +43,6 @@ fn source(hosts: &[u8]) -> Arc<Source> {
     source_of(&text)
 }
 
-/// With the bundle of 0.2.0.
-fn released(hosts: &[u8]) -> Arc<Source> {
-    let mut source = source(hosts);
-    Arc::get_mut(&mut source).unwrap().has_replication = false;
-    source
-}
-
 pub(crate) fn source_of(text: &str) -> Arc<Source> {
     let spec = PlatformSpec::parse(text, Path::new("platform.yaml")).unwrap();
     Arc::new(Source {
@@ -60,13 +53,8 @@ pub(crate) fn source_of(text: &str) -> Arc<Source> {
         own_bundle: format!("{BUNDLES}/1"),
         bundle_files: BTreeMap::new(),
         router_ca: String::new(),
-        has_generation: true,
-        has_unbind: true,
-        has_replication: true,
-        has_secrets_serial: true,
-        has_provider_adoption: true,
-        has_patches: true,
-        has_broker_addresses: true,
+        release: GatehouseRelease::Current,
+        unsupported_releases: BTreeSet::new(),
     })
 }
 
@@ -345,21 +333,6 @@ fn a_new_broker_starts_only_when_the_clusters_admit_it() {
 }
 
 #[test]
-fn a_released_platform_gets_a_broker_on_each_host_and_cannot_go_back() {
-    let mut world = World::with(&released(&[1, 2, 3]));
-    world.is_rolled_out = true;
-    assert!(
-        world
-            .refusal(&[2, 3])
-            .contains("e1 has the only copy of the broker's records")
-    );
-    world.assert_resumes(&[1, 2, 3], &world.record("e1"));
-    world.apply(&source(&[1, 2, 3]), usize::MAX).unwrap();
-    let error = world.apply(&released(&[1, 2, 3]), 0).unwrap_err();
-    assert!(error.to_string().contains("too old"));
-}
-
-#[test]
 fn a_token_is_replaced_without_a_moment_in_which_a_broker_is_rejected() {
     let (source, before) = (source(&[1, 2, 3]), World::with(&source(&[1, 2, 3])));
     let old = before.record("e1").operator_token;
@@ -445,22 +418,7 @@ fn any_host_can_be_removed_or_lost() {
 
 #[test]
 fn lost_data_is_never_replaced_by_an_empty_store() {
-    let mut world = World::with(&released(&[1, 2, 3]));
-    let record = world.record("e1");
-    let lost = world.facts.remove("e1").unwrap();
-    assert!(world.refusal(&[1, 2, 3]).contains("platform restore"));
-    world.abandoned.insert("e1".to_owned());
-    assert!(world.refusal(&[2, 3]).contains("platform restore"));
-    world.backup = Some(record.clone());
-    world.assert_resumes(&[2, 3], &record);
-
-    for _round in 0..2 {
-        world.apply(&source(&[2, 3]), usize::MAX).unwrap();
-    }
-    world.facts.insert("e1".to_owned(), lost);
-    (world.backup, world.abandoned) = (None, BTreeSet::new());
-    assert!(world.refusal(&[1, 2, 3]).contains("e1 still has a broker"));
-
+    let record = World::with(&source(&[1, 2, 3])).record("e1");
     let mut bare = World {
         backup: Some(record.clone()),
         ..World::default()

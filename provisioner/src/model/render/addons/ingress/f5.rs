@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::mutual_tls::{HTTP_INCLUDE, SERVER_INCLUDE};
 use super::{
     CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, fallback, field,
-    forwarded, mutual_tls, objects, old_pods,
+    forwarded, mutual_tls, objects,
 };
 use crate::model::render::manifest::{CONFIG_MAP, Manifest, cluster_rights, object, rule};
 use crate::model::render::registrar::api_name;
@@ -33,9 +33,7 @@ pub(super) const READY_PATH: &str = "/nginx-ready";
 pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
     let roles = [everywhere(), at_home()];
     let mut objects = objects(NAME, roles, config(spec, stack), Some(class(CONTROLLER)));
-    if stack.supports_ingress_guard {
-        objects.extend(guard_rights());
-    }
+    objects.extend(guard_rights());
     // Filled in when it is applied: extracting the template from the image is too slow for every plan.
     let empty = json!({"data": {template::FILE: ""}});
     objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
@@ -50,24 +48,13 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     );
     let pod = &mut set["spec"]["template"];
     pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
-    let mut revision = template::revision();
-    let mut fallback_server = fallback::server(spec, HTTP);
-    if stack.old_ingress_pods.contains(&IngressController::F5) {
-        old_pods::TEMPLATE_REVISION.clone_into(&mut revision);
-        fallback_server = fallback_server.as_deref().map(old_pods::fallback_server);
-    }
     // It reads the template only at startup.
-    pod["metadata"]["annotations"]["gatehouse/template"] = revision.into();
+    pod["metadata"]["annotations"]["gatehouse/template"] = template::revision().into();
     // A running controller would hide a configuration that NGINX rejects.
-    if let Some(server) = fallback_server {
+    if let Some(server) = fallback::server(spec, HTTP) {
         pod["metadata"]["annotations"]["gatehouse/gateway"] = agent::sha256::of(server).into();
     }
-    objects.extend(mutual_tls::with_listener(
-        set,
-        IngressController::F5,
-        stack,
-        HTTP,
-    ));
+    objects.extend(mutual_tls::with_listener(set, IngressController::F5, stack));
     Manifest {
         name: "F5 ingress controller",
         objects,
@@ -81,7 +68,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // `redirect-to-https` makes X-Forwarded-Proto https.
         "ssl-redirect": "false",
         "redirect-to-https": "true",
-        "stream-snippets": old_pods::RELAY_INCLUDE,
+        "stream-snippets": mutual_tls::RELAY_INCLUDE,
         "keepalive-requests": mutual_tls::REQUESTS_PER_CONNECTION,
         "client-max-body-size": "0",
         "proxy-buffering": "false",
@@ -127,7 +114,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     // Before 5.7, the key `http2` covers only servers with `tls:`. Later it writes this directive, and NGINX rejects a second one.
     let version = stack.version(stack::ingress::image(IngressController::F5));
     let lacks_http2 = version.is_some_and(|it| it < stack::at(5, 7, 0));
-    if lacks_http2 && !stack.has_old_binaries && super::has_http2(IngressController::F5, stack) {
+    if lacks_http2 && super::has_http2(IngressController::F5, stack) {
         snippets += "http2 on;\n";
     }
     snippets += keepalive_across_reloads(spec, stack);

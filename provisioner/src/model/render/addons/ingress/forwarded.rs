@@ -2,7 +2,7 @@
 
 use config::cluster::ClusterSpec;
 
-use super::old_pods::RELAY;
+use super::mutual_tls::RELAY;
 
 /// The sources of routers' requests.
 pub(super) fn sources(spec: &ClusterSpec) -> Vec<String> {

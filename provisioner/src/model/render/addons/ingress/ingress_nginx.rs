@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::mutual_tls::{HTTP_INCLUDE, SERVER_INCLUDE};
 use super::{
     CLASS, CONNECT_SECONDS, CONNECTION_HEADER, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field,
-    forwarded, mutual_tls, objects, old_pods,
+    forwarded, mutual_tls, objects,
 };
 use crate::model::render::manifest::{Manifest, rule};
 use crate::model::render::registrar::api_name;
@@ -33,7 +33,6 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
         set,
         IngressController::IngressNginx,
         stack,
-        HTTP,
     ));
     Manifest {
         name: "ingress controller",
@@ -45,7 +44,7 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
 fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     let mut defaults = json!({
         "use-forwarded-headers": "false",
-        "stream-snippet": old_pods::RELAY_INCLUDE,
+        "stream-snippet": mutual_tls::RELAY_INCLUDE,
         "keep-alive-requests": mutual_tls::REQUESTS_PER_CONNECTION,
         "allow-snippet-annotations": "false",
         "proxy-body-size": "0",
@@ -138,15 +137,8 @@ fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
         "timeoutSeconds": 2,
         "failureThreshold": 5,
     });
-    let https = if stack
-        .old_ingress_pods
-        .contains(&IngressController::IngressNginx)
-    {
-        HTTPS
-    } else {
-        // A snippet could not make its default server the default of another port, and does not reach its www redirects.
-        mutual_tls::https_port(stack, HTTPS)
-    };
+    // A snippet could not make its default server the default of another port, and does not reach its www redirects.
+    let https = mutual_tls::https_port(stack, HTTPS);
     json!({
         "name": "controller",
         "image": image,

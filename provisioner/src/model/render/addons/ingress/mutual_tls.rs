@@ -10,7 +10,7 @@ use agent::sha256;
 use config::cluster::IngressController;
 use serde_json::{Value, json};
 
-use super::{NAMESPACE, old_pods};
+use super::NAMESPACE;
 use crate::model::render::ingress_certificate::{CERTIFICATE_MOUNT, DIRECTORY, FILE, SERVER_NAME};
 use crate::model::render::manifest::{CONFIG_MAP, object};
 use crate::model::stack::Stack;
@@ -24,6 +24,12 @@ pub(super) const SERVER_INCLUDE: &str = "include /etc/gatehouse-mutual-tls/serve
 pub(super) const DEFAULT_INCLUDE: &str = "include /etc/gatehouse-mutual-tls/default*.conf;";
 const CONFIG_MOUNT: &str = "/etc/gatehouse-mutual-tls";
 pub(crate) const PORT: u16 = 8444;
+
+/// For the `stream` block. The previous release may have left pods whose relay terminates mutual TLS, and they must serve until they
+/// are replaced.
+pub(super) const RELAY_INCLUDE: &str = "include /etc/gatehouse-routers/*.conf;\n";
+/// The source address of that relay's connections. Sidecars and `kubectl port-forward` use 127.0.0.1.
+pub(super) const RELAY: &str = "127.0.0.2";
 
 /// Routers cannot resume sessions, so their connections last ten times as long as by default. NGINX keeps the client address of
 /// each request until the connection closes.
@@ -56,41 +62,24 @@ pub(super) fn ports(stack: &Stack, http: u16, https: u16) -> Value {
         .collect()
 }
 
-/// A ConfigMap that configures the routers' port, and where the pods mount it.
-pub(super) struct Mount {
-    pub config_map: String,
-    pub directory: &'static str,
-    pub files: Value,
-}
-
-/// A controller's DaemonSet, with the listener and its ConfigMap if the cluster has one. `http` is the controller's HTTP port.
+/// A controller's DaemonSet, with the listener and its ConfigMap if the cluster has one.
 pub(super) fn with_listener(
     mut set: Value,
     controller: IngressController,
     stack: &Stack,
-    http: u16,
 ) -> Vec<Value> {
     if stack.mutual_tls.stage == Stage::Off {
         return vec![set];
     }
-    let listener = if stack.old_ingress_pods.contains(&controller) {
-        old_pods::relay(controller, stack, http)
-    } else {
-        Mount {
-            config_map: format!("{}-mutual-tls", super::name(controller)),
-            directory: CONFIG_MOUNT,
-            files: files(controller, stack),
-        }
-    };
-    let name = listener.config_map;
-    let data = json!({"data": listener.files});
+    let name = format!("{}-mutual-tls", super::name(controller));
+    let data = json!({"data": files(controller, stack)});
     let pod = &mut set["spec"]["template"];
     // The controller does not reload NGINX when a mounted file changes.
     pod["metadata"]["annotations"]["gatehouse/routers"] = sha256::of(data.to_string()).into();
     for (volume, path) in [
         (
             json!({"name": "routers", "configMap": {"name": name}}),
-            listener.directory,
+            CONFIG_MOUNT,
         ),
         (
             json!({"name": "certificate", "hostPath": {"path": DIRECTORY, "type": "DirectoryOrCreate"}}),
@@ -113,7 +102,7 @@ fn push(list: &mut Value, item: Value) {
 
 /// The content of the mounted directory.
 fn files(controller: IngressController, stack: &Stack) -> Value {
-    let has_http2 = !stack.has_old_binaries && super::has_http2(controller, stack);
+    let has_http2 = super::has_http2(controller, stack);
     let mut files = json!({"ca.crt": stack.mutual_tls.router_ca, "http.conf": http(has_http2)});
     let server = format!("{NO_RESUMPTION}{CHECK}");
     match controller {

@@ -136,7 +136,7 @@ impl World {
             });
             record.absent.extend(without.iter().cloned());
             let backup_key = || format!("AGE-{}\n", self.now);
-            rotation::prepare_round(record, &request, view, &source, backup_key).unwrap();
+            rotation::prepare_round(record, &request, view, backup_key).unwrap();
             secrets::complete_secrets(record, &source.spec, None, backup_key);
         });
         view.peers.retain(|peer| !without.contains(&peer.name));
