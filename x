@@ -467,9 +467,13 @@ floors() {
     sound=0
     for crate in crates/registry router nodeguard crates/broker crates/agent provisioner; do
         # shellcheck disable=SC2046 # names without spaces
-        awk -f tests/floors.awk "$crate/src/lib.rs" $(find "$crate/src" -name '*.rs' ! -path "$crate/src/lib.rs") || sound=1
+        awk -v acyclic="$([ "$crate" != provisioner ] || echo 1)" -f tests/floors.awk \
+            "$crate/src/lib.rs" $(find "$crate/src" -name '*.rs' ! -path "$crate/src/lib.rs") || sound=1
     done
-    if grep -rnw Site provisioner/src/cli.rs provisioner/src/cli; then echo 'x: cli must reach hosts through operations' && sound=1; fi
+    if grep -rnw Site provisioner/src/cli* provisioner/src/*/cli*; then echo 'x: cli must reach hosts through operations' && sound=1; fi
+    if grep -rn --exclude='tests*' --exclude-dir=tests '^use crate::platform' provisioner/src/model*; then
+        echo 'x: model must reach the platform through EdgeHosts' && sound=1
+    fi
     return "$sound"
 }
 

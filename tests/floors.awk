@@ -2,6 +2,8 @@
 #
 # In lib.rs, and in every module file whose comment says that its modules "stand on floors", each paragraph of `mod` lines is
 # a layer. A module may use only the earlier layers of that file. Tests may use everything.
+# If a module's comment says that its modules "share the floors of the crate", each counts as part of the layer with its name.
+# With `-v acyclic=1`, files must also not import each other in a cycle, except a module and its descendants, and simulations.
 
 NR == 1 { root = FILENAME; sub(/lib\.rs$/, "", root) }
 
@@ -12,9 +14,11 @@ FNR == 1 {
     sub(/\.rs$/, "", path)
     module = NR == 1 ? "crate" : "crate/" path
     file[module] = FILENAME
+    delete imported
 }
 
 /^\/\/!.* stand on floors/ { has_layers = 1 }
+/^\/\/!.* share the floors of the crate/ { shares_layers[module] = 1 }
 /^$/ { paragraph++ }
 has_layers && /^(pub(\([a-z]+\))? )?mod [a-z0-9_]+;/ {
     name = $0
@@ -30,6 +34,8 @@ before == "#[cfg(test)]" && /^(pub(\([a-z]+\))? )?mod .*\{$/ { is_test = 1 }
 !is_test {
     line = $0
     sub(/\/\/.*/, "", line)
+    # After `use crate::a;`, what counts is each `a::b`.
+    for (name in imported) gsub(name "::", "crate::&", line)
     text = text line
     if (text ~ /^ *(pub(\([a-z]+\))? )?use [a-z_]+::[^;]*$/) next
     while (match(text, /(crate|super)::/)) {
@@ -52,16 +58,36 @@ function read_path(used,    word) {
         do read_path(used); while (sub(/^[^,}]*, */, "", text))
         sub(/^[^}]*[}]/, "", text)
     } else {
+        if (used ~ /^crate\/[a-z_]+$/) imported[substr(used, 7)] = 1
         uses++
         source[uses] = module; target[uses] = used; position[uses] = FILENAME ":" FNR
     }
 }
 
+# Turns crate/FEATURE/LAYER/REST into crate/LAYER/FEATURE/REST.
+function in_layer(path,    part, feature) {
+    if (split(path, part, "/") < 3 || !((feature = "crate/" part[2]) in shares_layers)) return path
+    return "crate/" part[3] "/" part[2] substr(path, length(feature "/" part[3]) + 1)
+}
+
+function is_within(inner, outer) { return index(in_layer(inner) "/", in_layer(outer) "/") == 1 }
+
+function has_cycle(    use, used, sorter) {
+    sorter = "tsort >/dev/null"
+    for (use = 1; use <= uses; use++) {
+        for (used = target[use]; !(used in file);) sub(/\/[^\/]*$/, "", used)
+        if (source[use] ~ /\/simulation\//) continue
+        if (!is_within(source[use], used) && !is_within(used, source[use])) print file[source[use]], file[used] | sorter
+    }
+    return close(sorter)
+}
+
 # Two modules are compared where their paths part.
 END {
     for (use = 1; use <= uses; use++) {
-        depth = split(source[use], from, "/")
-        split(target[use], to, "/")
+        if (target[use] in shares_layers) continue
+        depth = split(in_layer(source[use]), from, "/")
+        split(in_layer(target[use]), to, "/")
         parent = "crate"
         for (at = 2; at < depth && from[at] == to[at]; at++) parent = parent "/" from[at]
         own = parent "/" from[at]
@@ -72,5 +98,5 @@ END {
             layer[other] == layer[own] ? "the same" : "a higher", file[parent]
         failed = 1
     }
-    exit failed
+    exit failed || acyclic && has_cycle()
 }

@@ -13,13 +13,11 @@ pub(crate) mod copy;
 pub(crate) mod destination;
 pub(crate) mod kept;
 pub(crate) mod key_files;
-pub(crate) mod platform;
 pub(crate) mod restic;
 pub(crate) mod secrets;
 pub(crate) mod store;
 pub(crate) mod take;
 pub(crate) mod trial;
-pub(crate) mod volumes;
 
 use agent::layout;
 use anyhow::{Context as _, Result};

@@ -1,32 +1,30 @@
 //! The command line: what can be asked of the `provisioner` program.
 
 mod apply;
-mod audit;
+pub(crate) mod audit;
 mod backup;
 mod bundle;
-mod certs;
-mod check;
+pub(crate) mod certs;
+pub(crate) mod check;
 mod credentials;
-mod etcd;
-mod fleet;
-mod init;
+pub(crate) mod etcd;
+pub(crate) mod fleet;
+pub(crate) mod init;
 mod kubeconfig;
-mod lock;
-mod maintain;
-mod openstack;
-mod plan;
-mod platform;
+pub(crate) mod lock;
+pub(crate) mod maintain;
+pub(crate) mod openstack;
+pub(crate) mod plan;
 mod pool;
 mod progress;
-mod reset;
+pub(crate) mod reset;
 mod restore;
-mod scope;
+pub(crate) mod scope;
 mod serve;
-mod status;
-mod terminal;
+pub(crate) mod status;
+pub(crate) mod terminal;
 mod unit_user;
 mod verify;
-mod volume;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -40,12 +38,14 @@ use self::scope::Scope;
 use crate::model::input::read_as;
 use crate::operations::{Environment, Error, Wanted};
 use crate::planning::survey::Manager;
+use crate::platform;
 use crate::service;
+use crate::volumes;
 
 /// Everything went well; for `plan`: nothing has to be done.
-const OK: u8 = 0;
+pub(crate) const OK: u8 = 0;
 /// Refused or failed.
-const FAILED: u8 = 1;
+pub(crate) const FAILED: u8 = 1;
 /// `plan`: there is something to do. clap itself ends with 2 on bad usage.
 const CHANGES: u8 = 2;
 
@@ -89,7 +89,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Install and manage the routers, etcd and the brokers, as described in platform.yaml
-    Platform(platform::PlatformArgs),
+    Platform(platform::cli::PlatformArgs),
     /// Show and upgrade the clusters of this machine's broker, or else of the platform in ./platform.yaml
     Fleet(fleet::FleetArgs),
     /// Lease hosts from a pool to the broker's clusters, and manage that pool
@@ -145,13 +145,13 @@ enum Command {
     /// /var/lib/etcd/data.before-TIME. An interrupted restore can be run again.
     Restore(restore::RestoreArgs),
     /// Move and convert volumes, and take and list their restore points
-    Volume(volume::VolumeArgs),
+    Volume(volumes::cli::VolumeArgs),
     /// Maintain the cluster's etcd
     Etcd(etcd::EtcdArgs),
     /// Show certificate expiry, renew certificates, and rotate the CAs or the encryption key for secrets
     Certs(certs::CertsArgs),
     /// Write an administrator's kubeconfig that reaches the API through the router
-    Kubeconfig(WithCluster<kubeconfig::KubeconfigArgs>),
+    Kubeconfig(WithCluster<credentials::KubeconfigArgs>),
     /// Create, list and revoke expiring credentials
     Credentials(WithCluster<credentials::CredentialsArgs>),
     /// Show or break the locks on the hosts
@@ -190,31 +190,31 @@ impl<T: Args> WithCluster<T> {
 
 /// Which cluster.
 #[derive(Clone, Debug, Args)]
-struct SpecArgs {
+pub(crate) struct SpecArgs {
     /// Cluster file; relative paths in it are resolved against its directory
     #[arg(long, short, value_name = "FILE", default_value = "cluster.yaml")]
-    file: PathBuf,
+    pub(crate) file: PathBuf,
     /// SSH configuration file to use instead of your own, as with `ssh -F`
     #[arg(long, value_name = "FILE", env = "GATEHOUSE_SSH_CONFIG")]
-    ssh_config: Option<PathBuf>,
+    pub(crate) ssh_config: Option<PathBuf>,
     /// Whether the only host to connect to is this machine.
     #[arg(skip)]
-    is_here: bool,
+    pub(crate) is_here: bool,
 }
 
 /// Which cluster, and what it is made of.
 #[derive(Clone, Debug, Args)]
-struct ClusterArgs {
+pub(crate) struct ClusterArgs {
     #[command(flatten)]
-    spec: SpecArgs,
+    pub(crate) spec: SpecArgs,
     /// Bundle to install from, a directory or a tar archive; default: `bundle` in the cluster file
     #[arg(long, value_name = "BUNDLE", env = "GATEHOUSE_BUNDLE")]
-    bundle: Option<PathBuf>,
+    pub(crate) bundle: Option<PathBuf>,
 }
 
 impl SpecArgs {
     /// The cluster file, and its text.
-    fn read(&self, scope: Scope<'_>) -> anyhow::Result<(ClusterSpec, String)> {
+    pub(crate) fn read(&self, scope: Scope<'_>) -> anyhow::Result<(ClusterSpec, String)> {
         match scope.ordered().map(|it| &it.target) {
             Some(target) => Ok((service::parse(&target.file, target)?, target.file.clone())),
             None => read_as(&self.file, |text, file| {
@@ -225,7 +225,7 @@ impl SpecArgs {
 }
 
 impl ClusterArgs {
-    fn wanted(&self, scope: Scope<'_>) -> Result<Wanted, Error> {
+    pub(crate) fn wanted(&self, scope: Scope<'_>) -> Result<Wanted, Error> {
         match scope.ordered() {
             Some(ordered) => service::wanted(&ordered.target).map_err(Error::invalid),
             None => {
@@ -239,7 +239,7 @@ impl ClusterArgs {
 }
 
 /// The exit code of an operation. Preflight problems and a declined confirmation are on the terminal already.
-fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
+pub(crate) fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
     match result {
         Ok(_) => Ok(OK),
         Err(Error::Preflight(_) | Error::Declined) => Ok(FAILED),
@@ -277,7 +277,7 @@ fn execute(command: Command, scope: Scope<'_>) -> anyhow::Result<u8> {
         Command::Reset(args) => reset::reset(&args, scope),
         Command::Destroy(args) => reset::destroy(&args, scope),
         Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
-        Command::Kubeconfig(args) => args.run(scope, kubeconfig::run),
+        Command::Kubeconfig(args) => args.run(scope, credentials::run_kubeconfig),
         Command::Credentials(args) => args.run(scope, |args, cluster, environment| {
             credentials::run(args, cluster, environment, scope)
         }),
@@ -286,13 +286,13 @@ fn execute(command: Command, scope: Scope<'_>) -> anyhow::Result<u8> {
         Command::Openstack(args) => openstack::run(&args),
         Command::Lock(args) => lock::run(&args, scope),
         Command::Maintain(args) => maintain::run(&args, scope),
-        Command::Platform(args) => platform::run(&args),
+        Command::Platform(args) => platform::cli::run(&args),
         Command::Fleet(args) => fleet::run(&args),
         Command::Bundle(args) => bundle::run(&args),
         Command::Certs(args) => certs::run(&args, scope),
         Command::Backup(args) => backup::run(&args, scope),
         Command::Restore(args) => restore::run(&args, scope),
-        Command::Volume(args) => volume::run(&args, scope),
+        Command::Volume(args) => volumes::cli::run(&args, scope),
         Command::Etcd(args) => etcd::run(&args, scope),
         Command::Host(_) => unreachable!("`main` runs these itself"),
     }

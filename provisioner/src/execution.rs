@@ -24,10 +24,11 @@ use crate::model::error::Error;
 use crate::model::plan::{Action, Change, Phase, Plan, Step, names};
 use crate::model::target::Remedy;
 use crate::phases::{
-    addons, etcd, guard, ingress, maintenance, nodes, packages, platform, pod_security, registry,
-    removal, security_updates, sizes, volumes, wireguard,
+    addons, etcd, guard, ingress, maintenance, nodes, packages, pod_security, registry, removal,
+    security_updates, sizes, wireguard,
 };
 use crate::planning::survey::enrolment::prepare_pool_host;
+use crate::{platform, volumes};
 
 /// How long a component may take to work after its start.
 const START_SECONDS: u64 = 120;
@@ -232,11 +233,11 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Ingress(change) => ingress::run(site, host, change),
         Action::Addon(name, change) => crate::installers::run(site, name, change),
         Action::Node(change) => nodes::run(site, host, change),
-        Action::Volume(change) => volumes::run(site, host, change),
+        Action::Volume(change) => volumes::phases::run(site, host, change),
         Action::Resize => sizes::run(site, host),
         Action::Patch => security_updates::run(site, host),
         Action::Maintain(what) => maintenance::run(site, host, what),
-        Action::Platform(change) => platform::run(site, host, change, prepare_pool_host),
+        Action::Platform(change) => platform::phases::run(site, host, change, prepare_pool_host),
         Action::Registry(change) => registry::run(site, host, change),
         Action::Reset(role) => {
             removal::confirm(site, *role, host)?;

@@ -4,7 +4,7 @@
 //! ([`config::cluster`], [`model::render`]) with what the hosts report ([`facts`]). The difference is a plan, a value that can be shown
 //! and then executed. ARCHITECTURE.md follows one role through the files.
 //!
-//! The modules below stand on floors; see CONTRIBUTING.md.
+//! The modules below stand on floors; see CONTRIBUTING.md. `platform` and `volumes` each have a part on several floors.
 
 #![forbid(unsafe_code)]
 
@@ -33,5 +33,8 @@ mod service;
 
 pub mod cli;
 
+mod platform;
+mod volumes;
+
 #[cfg(feature = "test-util")]
-pub use self::backup::volumes::simulation;
+pub use crate::volumes::backup::simulation;

@@ -3,7 +3,6 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
-pub(crate) mod catalog;
 pub(crate) mod input;
 pub(crate) mod target;
 pub(crate) mod untrusted;

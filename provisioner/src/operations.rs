@@ -16,10 +16,7 @@ mod destroy;
 mod expiry;
 mod locks;
 mod maintain;
-mod move_volume;
 mod plan;
-pub mod platform;
-mod point_file;
 mod restore;
 pub(crate) mod status;
 mod verify;
@@ -35,16 +32,9 @@ pub use self::destroy::{DestroyOptions, Destroyed, clean_registry, destroy, rese
 pub use self::expiry::{CertificateStatus, HostCertificate, certificate_status};
 pub use self::locks::{break_locks, locks};
 pub use self::maintain::{MaintainOptions, maintain};
-pub use self::move_volume::{VolumeTarget, move_volume};
 pub use self::plan::{Departures, Preview, plan};
-pub(crate) use self::point_file::PointFile;
 pub use self::restore::{ClaimRestore, RestoreOptions, RestoredVolumes, restore, restore_claims};
-pub(crate) use self::restore::{
-    RestorePolicy, abandons_quorum,
-    claims::{ClaimRestoreOptions, restore_claims_with},
-    rescue::rescue_claims,
-    restore_with,
-};
+pub(crate) use self::restore::{RestorePolicy, abandons_quorum, restore_with};
 pub(crate) use self::status::status_with;
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use self::verify::{VerifyOptions, verify};
@@ -61,3 +51,8 @@ pub use crate::model::plan::{FieldChange, Plan, Step};
 pub use crate::model::problem::{Code, Owner, Problem};
 pub use crate::model::target::Target;
 pub use crate::planning::survey::Wanted;
+pub use crate::platform::operations as platform;
+pub(crate) use crate::volumes::operations::claims::{ClaimRestoreOptions, restore_claims_with};
+pub use crate::volumes::operations::move_volume::{VolumeTarget, move_volume};
+pub(crate) use crate::volumes::operations::point_file::PointFile;
+pub(crate) use crate::volumes::operations::rescue::rescue_claims;

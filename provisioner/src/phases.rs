@@ -15,7 +15,6 @@ pub(crate) mod network_policy;
 pub(crate) mod nodes;
 pub(crate) mod packages;
 pub(crate) mod peer_lists;
-pub(crate) mod platform;
 pub(crate) mod pod_security;
 pub(crate) mod record;
 pub(crate) mod registry;
@@ -24,7 +23,6 @@ pub(crate) mod rollout;
 pub(crate) mod security_updates;
 pub(crate) mod sizes;
 mod transient_unit;
-pub(crate) mod volumes;
 pub(crate) mod wireguard;
 pub(crate) mod workers;
 

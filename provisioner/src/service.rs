@@ -6,10 +6,8 @@ mod first_boot;
 mod locks;
 pub(crate) mod orders;
 mod report;
-mod session;
+pub(crate) mod session;
 mod ssh_config;
-mod superseded;
-mod volumes;
 mod workspace;
 
 use std::path::{Path, PathBuf};
@@ -52,14 +50,15 @@ use crate::operations::{
     RestoreOptions, RestorePolicy, RestoredVolumes, StatusOptions, Wanted,
 };
 use crate::planning::survey::Manager;
+use crate::volumes::service::superseded;
 
 /// Works on real hosts.
 pub(crate) struct Provisioner {
-    config: BrokerConfig,
+    pub(crate) config: BrokerConfig,
     executable: Arc<Executable>,
     /// The SHA-256 of the provisioner itself, which renders the hosts' files.
     build: String,
-    key: broker::storage::key::Key,
+    pub(crate) key: broker::storage::key::Key,
     /// The route registries of the shared settings.
     registry: Option<Registry>,
     /// The pool file, if the provider is the built-in pool.
@@ -499,7 +498,7 @@ pub(crate) fn departures(target: &Target) -> Departures {
 }
 
 /// Reads a time as Kubernetes writes it: `2026-12-18T01:54:58Z`.
-fn millis(text: &str) -> Option<Millis> {
+pub(crate) fn millis(text: &str) -> Option<Millis> {
     let (year, rest) = text.strip_suffix('Z')?.split_once('-')?;
     let numbers: Option<Vec<u8>> = rest
         .split(['-', 'T', ':'])

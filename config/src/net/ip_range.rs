@@ -1,8 +1,10 @@
 //! An address or a CIDR range.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::str::FromStr;
+
+use ipnet::IpNet;
 
 use crate::error::{InvalidValue, quoted};
 
@@ -204,19 +206,5 @@ fn width(address: IpAddr) -> u8 {
 }
 
 fn mask(address: IpAddr, prefix: u8) -> IpAddr {
-    let prefix = u32::from(prefix);
-    match address {
-        IpAddr::V4(address) => {
-            let kept = u32::MAX
-                .checked_shl(32_u32.saturating_sub(prefix))
-                .unwrap_or(0);
-            IpAddr::V4(Ipv4Addr::from_bits(address.to_bits() & kept))
-        }
-        IpAddr::V6(address) => {
-            let kept = u128::MAX
-                .checked_shl(128_u32.saturating_sub(prefix))
-                .unwrap_or(0);
-            IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & kept))
-        }
-    }
+    IpNet::new_assert(address, prefix).network()
 }

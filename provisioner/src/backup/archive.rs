@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, Header};
 use zeroize::Zeroizing;
 
-use crate::model::catalog::VolumeBackup;
 use crate::model::input::read_as;
+use crate::volumes::model::catalog::VolumeBackup;
 
 /// The one that this program writes. A later one may add fields and files.
 pub(super) const FORMAT: u32 = 1;
@@ -189,7 +189,7 @@ fn identity_file(identity: &Path) -> Result<IdentityFile<NoCallbacks>> {
     IdentityFile::from_buffer(text.as_bytes()).with_context(|| identity.display().to_string())
 }
 
-pub(super) fn decrypt(file: &Path, identity: &Path) -> Result<impl Read + use<>> {
+pub(crate) fn decrypt(file: &Path, identity: &Path) -> Result<impl Read + use<>> {
     let name = || file.display().to_string();
     let identities = identity_file(identity)?
         .into_identities()

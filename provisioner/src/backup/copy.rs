@@ -20,8 +20,8 @@ use anyhow::{Context as _, Result, anyhow};
 use serde::{Deserialize, Serialize};
 
 use super::destination;
-use crate::model::catalog::VolumeBackup;
 use crate::model::untrusted;
+use crate::volumes::model::catalog::VolumeBackup;
 
 /// The file in a master's backup directory that has the ID of its copy.
 const ID_FILE: &str = "copy-id";

@@ -13,7 +13,7 @@ use daemon::timestamp::rfc3339;
 use deletion::{Asset, Deletion, Expiry, Reason};
 
 /// How many backups of one cluster stay in a folder.
-pub(super) const KEPT: usize = 7;
+pub(crate) const KEPT: usize = 7;
 
 /// Has `take` write a file, which is at `place` only once it is whole.
 ///

@@ -21,8 +21,8 @@ use super::store::SnapshotStore;
 use crate::host::environment::CancelToken;
 use crate::host::remote::Pipe;
 use crate::model::bundle::Bundle;
-use crate::model::catalog::VolumeBackup;
 use crate::model::target::Target;
+use crate::volumes::model::catalog::VolumeBackup;
 
 /// restic's exit code, since 0.17, if the repository does not exist.
 const NO_REPOSITORY: i32 = 10;
@@ -106,7 +106,7 @@ impl Restic {
     }
 
     /// A repository that is not a cluster's: a directory, or a path in a bucket.
-    pub(super) fn at(
+    pub(crate) fn at(
         repository: PathBuf,
         s3: Option<S3>,
         password: Zeroizing<String>,
@@ -137,7 +137,7 @@ impl Restic {
 
     /// Uses another binary than that of the host or the bundle.
     #[cfg(feature = "test-util")]
-    pub(super) fn with_binary(self, binary: PathBuf) -> Self {
+    pub(crate) fn with_binary(self, binary: PathBuf) -> Self {
         Self { binary, ..self }
     }
 
@@ -145,7 +145,7 @@ impl Restic {
         self
     }
 
-    pub(super) fn with_generation(&self, generation: u32) -> Self {
+    pub(crate) fn with_generation(&self, generation: u32) -> Self {
         Self {
             generation,
             ..self.clone()
@@ -160,7 +160,7 @@ impl Restic {
         path.into()
     }
 
-    pub(super) fn run(&self, arguments: &[&str]) -> Result<String> {
+    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut pipe = self.start(arguments)?;
         // Its work does not pass through the pipe.
         pipe.allow(self.quota / 10);
@@ -183,7 +183,7 @@ impl Restic {
             .with_context(|| format!("cannot open {}", self.location()))
     }
 
-    pub(super) fn start(&self, arguments: &[&str]) -> Result<Pipe> {
+    pub(crate) fn start(&self, arguments: &[&str]) -> Result<Pipe> {
         Pipe::start(self.command(self.program(), arguments)?, &self.cancel)
     }
 
@@ -307,7 +307,7 @@ fn output(pipe: &mut Pipe) -> Result<String> {
     Ok(text)
 }
 
-pub(super) fn summary<T: DeserializeOwned>(output: &str) -> Result<T> {
+pub(crate) fn summary<T: DeserializeOwned>(output: &str) -> Result<T> {
     serde_json::from_str(output.lines().last().unwrap_or_default())
         .context("cannot parse restic's summary: use restic 0.17 or newer")
 }

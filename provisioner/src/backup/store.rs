@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use deletion::{Asset, Deletion, Expiry, Reason};
 use serde::{Deserialize, Serialize};
 
-use crate::model::catalog::{Content, Entry};
+use crate::volumes::model::catalog::{Content, Entry};
 
 /// An interrupted creation can leave a generation unusable, so the next one in use may be this many numbers higher.
-pub(super) const MAX_GENERATION_STEP: u32 = 3;
+pub(crate) const MAX_GENERATION_STEP: u32 = 3;
 
 /// One generation of a repository. Only the methods that take a [`Deletion`] remove or replace anything.
 pub(crate) trait SnapshotStore {
@@ -93,13 +93,13 @@ pub(crate) struct DataPart {
 
 /// How far the regular reading of a repository's data has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CheckSchedule {
+pub(crate) struct CheckSchedule {
     /// The number of the last interval since 1970 whose part was read.
     last_interval: Option<u64>,
 }
 
 /// The result of [`diagnose`].
-pub(super) enum Diagnosis {
+pub(crate) enum Diagnosis {
     /// The failure has passed.
     Readable,
     /// The repository still fails, while its store works. This generation is ready to take its place.
@@ -110,7 +110,7 @@ pub(super) enum Diagnosis {
 }
 
 impl DataPart {
-    pub(super) const ALL: Self = Self {
+    pub(crate) const ALL: Self = Self {
         number: 1,
         count: 1,
     };
@@ -119,7 +119,7 @@ impl DataPart {
 impl CheckSchedule {
     /// Returns the parts of the intervals that have begun since the last call. However often that is, it covers all data within
     /// `count` intervals.
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         now_seconds: u64,
         interval_seconds: u64,
@@ -144,7 +144,7 @@ impl CheckSchedule {
 
 impl dyn SnapshotStore + '_ {
     /// Lists the snapshots, and fails unless all the needed ones are among them.
-    pub(super) fn list_with<'a>(
+    pub(crate) fn list_with<'a>(
         &self,
         needed: impl IntoIterator<Item = &'a str>,
     ) -> Result<BTreeSet<String>> {
@@ -161,7 +161,7 @@ impl dyn SnapshotStore + '_ {
     /// Checks that it has the needed snapshots and is consistent, and reads these parts of its data.
     ///
     /// It is created only if nothing is needed from it: a new key would make the old data unreadable for good.
-    pub(super) fn inspect(&self, needed: &BTreeSet<&str>, parts: &[DataPart]) -> Result<()> {
+    pub(crate) fn inspect(&self, needed: &BTreeSet<&str>, parts: &[DataPart]) -> Result<()> {
         if !needed.is_empty() {
             self.list_with(needed.iter().copied())?;
         } else if self.snapshots()?.is_none() {
@@ -174,7 +174,7 @@ impl dyn SnapshotStore + '_ {
     }
 
     /// Decides and runs a [prune](SnapshotStore::prune).
-    pub(super) fn delete_snapshots(
+    pub(crate) fn delete_snapshots(
         &self,
         obsolete: &BTreeSet<String>,
         remaining: usize,
@@ -212,7 +212,7 @@ impl dyn SnapshotStore + '_ {
             .try_for_each(|part| self.verify_part(entry, part))
     }
 
-    pub(super) fn verify_part(
+    pub(crate) fn verify_part(
         &self,
         content: &dyn Content,
         (snapshot, digest): (&str, &str),
@@ -229,7 +229,7 @@ impl dyn SnapshotStore + '_ {
     }
 
     /// Reads one of the content's snapshots from the generation that has it.
-    pub(super) fn read_part(
+    pub(crate) fn read_part(
         &self,
         content: &dyn Content,
         snapshot: &str,
@@ -242,7 +242,7 @@ impl dyn SnapshotStore + '_ {
 
 /// Decides what a failed inspection of the generation `current` means. Creating the successor first shows that the store works,
 /// so an outage is an error and not damage. Nothing is lost if the diagnosis is wrong.
-pub(super) fn diagnose(
+pub(crate) fn diagnose(
     store: &dyn SnapshotStore,
     current: u32,
     needed: &BTreeSet<&str>,
@@ -260,7 +260,7 @@ pub(super) fn diagnose(
 
 /// Each generation costs a full backup, so a store that keeps failing must not get one for each attempt. `retired` has the times
 /// at which the earlier generations were replaced.
-pub(super) fn check_replacement_rate(retired: &BTreeMap<u32, u64>, now: u64) -> Result<()> {
+pub(crate) fn check_replacement_rate(retired: &BTreeMap<u32, u64>, now: u64) -> Result<()> {
     const MAX_PER_DAY: usize = 3;
     let recent = retired
         .values()
@@ -273,7 +273,7 @@ pub(super) fn check_replacement_rate(retired: &BTreeMap<u32, u64>, now: u64) -> 
 }
 
 /// Returns the number of an empty generation after `current`.
-pub(super) fn create_successor(store: &dyn SnapshotStore, current: u32) -> Result<u32> {
+pub(crate) fn create_successor(store: &dyn SnapshotStore, current: u32) -> Result<u32> {
     let mut last_used = current;
     let mut number = current;
     loop {

@@ -19,8 +19,8 @@ use zeroize::Zeroizing;
 use super::archive::{self, Backup, Keys, Manifest};
 use super::{COUNT, counted, snapshot_tool};
 use crate::host::site::Site;
-use crate::model::catalog::VolumeBackup;
 use crate::model::stack;
+use crate::volumes::model::catalog::VolumeBackup;
 
 /// The largest database that etcd recommends.
 const MAX_SINGLE_SNAPSHOT_BYTES: u64 = 8 << 30;
@@ -55,7 +55,7 @@ pub(crate) fn take(
 }
 
 /// A snapshot on a master, with the keys of its moment.
-pub(super) struct SavedSnapshot<'a> {
+pub(crate) struct SavedSnapshot<'a> {
     file: SnapshotFile<'a>,
     backup: Backup,
 }
@@ -69,7 +69,7 @@ struct SnapshotFile<'a> {
 
 impl<'a> SavedSnapshot<'a> {
     /// Has the first master that can save one.
-    pub(super) fn new(site: &'a Site<'a>) -> Result<Self> {
+    pub(crate) fn new(site: &'a Site<'a>) -> Result<Self> {
         let mut reasons = Vec::new();
         for master in site.masters() {
             // Of its own: a timer may take one at the same moment.
@@ -97,12 +97,12 @@ impl<'a> SavedSnapshot<'a> {
         )
     }
 
-    pub(super) fn manifest(&self) -> &Manifest {
+    pub(crate) fn manifest(&self) -> &Manifest {
         &self.backup.manifest
     }
 
     /// Writes it as an archive without a cluster file, for a repository that encrypts it.
-    pub(super) fn send_unencrypted(&self, output: impl Write) -> Result<()> {
+    pub(crate) fn send_unencrypted(&self, output: impl Write) -> Result<()> {
         let SnapshotFile { site, master, path } = &self.file;
         let pieces = Pieces::new(site, master, path, self.backup.manifest.bytes)?;
         archive::write_unencrypted(output, &self.backup, pieces)
@@ -117,7 +117,7 @@ impl Drop for SnapshotFile<'_> {
 }
 
 /// A digest of the masters' keys and of the revisions of the cluster's objects.
-pub(super) fn fingerprint(site: &Site<'_>, master: &str) -> Result<String> {
+pub(crate) fn fingerprint(site: &Site<'_>, master: &str) -> Result<String> {
     let list = ["get", "/registry/", "--prefix", "--keys-only", "-w", "json"];
     let mut hasher = hash_revisions(&site.etcd(master).run(&list)?)?;
     for text in read_keys(site, master)?.values() {

@@ -15,7 +15,6 @@ pub(crate) mod oidc;
 pub(crate) mod routes;
 pub(crate) mod runtime;
 pub(crate) mod versions;
-pub(crate) mod volumes;
 pub(crate) mod webhooks;
 
 use agent::call::TOO_LARGE;

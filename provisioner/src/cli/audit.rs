@@ -7,11 +7,11 @@ use std::path::Path;
 
 use daemon::files::LogFile;
 
-use crate::model::render::platform::Record;
-use crate::operations::platform::audit::{COMMANDS_FILE, IDENTIFIER, line};
+use crate::platform::model::Record;
+use crate::platform::operations::audit::{COMMANDS_FILE, IDENTIFIER, line};
 
 /// Names the operator whose machine has forwarded the command.
-pub(super) const OPERATOR: &str = "GATEHOUSE_OPERATOR";
+pub(crate) const OPERATOR: &str = "GATEHOUSE_OPERATOR";
 
 /// Logs this process's arguments, if this is a host of a platform.
 pub(super) fn record_own_command() {

@@ -67,7 +67,7 @@ enum CertsCommand {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct StatusArgs<F: Args = ClusterArgs> {
+pub(crate) struct StatusArgs<F: Args = ClusterArgs> {
     #[command(flatten)]
     cluster: F,
     /// Print JSON
@@ -169,7 +169,7 @@ impl ChangeArgs {
     }
 }
 
-pub(super) fn status(
+pub(crate) fn status(
     args: &StatusArgs<impl Args>,
     wanted: &Wanted,
     environment: &Environment<'_>,

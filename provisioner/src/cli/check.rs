@@ -139,7 +139,7 @@ fn is_readable(file: &Path) -> bool {
     check_path(PathKind::File, file).is_ok()
 }
 
-pub(super) fn ssh_keys<'a>(settings: impl Iterator<Item = &'a Ssh>) -> Vec<String> {
+pub(crate) fn ssh_keys<'a>(settings: impl Iterator<Item = &'a Ssh>) -> Vec<String> {
     let files: BTreeSet<&Path> = settings.filter_map(|it| it.key.as_deref()).collect();
     let has_agent = std::env::var_os("SSH_AUTH_SOCK").is_some();
     let problems = files

@@ -109,7 +109,7 @@ pub(super) fn run(
 }
 
 /// Makes a credential and its kubeconfig, and says until when it works.
-pub(super) fn hand_out(
+fn hand_out(
     access: &Access,
     file: &FileArgs,
     cluster: &ClusterSpec,
@@ -178,7 +178,7 @@ fn table(credentials: &[Held], now: &str, bindings: Option<&BTreeMap<String, Str
 }
 
 /// A name for an administrator's own, short-lived access; another one every time, since each has one token.
-pub(super) fn own_name() -> anyhow::Result<String> {
+fn own_name() -> anyhow::Result<String> {
     let mut random = [0_u8; 4];
     aws_lc_rs::rand::fill(&mut random).context("cannot generate random numbers")?;
     let user = std::env::var("USER")
@@ -193,7 +193,7 @@ pub(super) fn own_name() -> anyhow::Result<String> {
 }
 
 /// How long a credential may last.
-pub(super) fn expiry(text: &str) -> Result<Duration, String> {
+fn expiry(text: &str) -> Result<Duration, String> {
     let expires = net::parse_duration(text, 10 * net::MINUTE..=net::YEAR)
         .map_err(|error| error.to_string())?;
     check_lifetime(expires).map(|()| expires)
@@ -205,4 +205,29 @@ fn name(text: &str) -> Result<String, String> {
 
 fn label(text: &str) -> Result<String, String> {
     check_label(text).map(|()| text.to_owned())
+}
+
+/// `provisioner kubeconfig`.
+#[derive(Debug, Args)]
+pub(super) struct KubeconfigArgs {
+    /// Lifetime of the credential: 10m to 365d
+    #[arg(long, value_name = "DURATION", default_value = "12h", value_parser = expiry)]
+    expires: Duration,
+    #[command(flatten)]
+    file: FileArgs,
+}
+
+/// Runs `provisioner kubeconfig`, and returns the exit status.
+pub(super) fn run_kubeconfig(
+    args: &KubeconfigArgs,
+    cluster: &ClusterSpec,
+    environment: &Environment<'_>,
+) -> anyhow::Result<u8> {
+    let access = Access {
+        name: own_name()?,
+        role: Role::ClusterAdmin,
+        namespace: None,
+        expires: args.expires,
+    };
+    hand_out(&access, &args.file, cluster, environment)
 }

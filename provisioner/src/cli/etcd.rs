@@ -10,13 +10,13 @@ use crate::model::plan::Approval;
 use crate::operations;
 
 #[derive(Debug, Args)]
-pub(super) struct EtcdArgs<F: Args = ClusterArgs> {
+pub(crate) struct EtcdArgs<F: Args = ClusterArgs> {
     #[command(subcommand)]
-    pub(super) command: EtcdCommand<F>,
+    pub(crate) command: EtcdCommand<F>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum EtcdCommand<F: Args> {
+pub(crate) enum EtcdCommand<F: Args> {
     /// Shrink the database of each member in turn, and clear the NOSPACE alarm
     ///
     /// If the database is full or nearly full, old revisions are discarded first. Each member pauses while it is

@@ -5,7 +5,7 @@ mod rollout;
 mod run;
 mod runs;
 mod store;
-pub(super) mod text;
+pub(crate) mod text;
 mod unbind;
 
 use std::path::{Path, PathBuf};
@@ -20,9 +20,9 @@ use daemon::output;
 use serde::Serialize;
 
 use self::rollout::RolloutArgs;
-use super::platform::remote;
 use super::terminal::agreed;
 use super::{FAILED, OK};
+use crate::platform::cli::remote;
 
 const DEFAULT_CONFIG: &str = "/etc/gatehouse/broker.yaml";
 

@@ -122,7 +122,7 @@ fn summary(spec: &ClusterSpec) -> Result<String> {
 }
 
 /// The Kubernetes version of `bundle.tar` in the directory of a new file, or else the default.
-pub(super) fn kubernetes_beside(file: &Path) -> Version {
+pub(crate) fn kubernetes_beside(file: &Path) -> Version {
     let bundle = Bundle::open(&file.with_file_name("bundle.tar")).ok();
     let version = bundle.and_then(|it| stack::numbers(&it.item("kubelet")?.version));
     version.unwrap_or_else(components::default_kubernetes)

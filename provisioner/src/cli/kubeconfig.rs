@@ -1,8 +1,7 @@
-//! `provisioner kubeconfig`: the way to a cluster's API through the router, as kubectl reads it.
+//! Writes a kubeconfig to a file or to standard output, or merges it into the user's.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
@@ -10,23 +9,10 @@ use config::cluster::ClusterSpec;
 use daemon::files::{self, Replacement};
 use daemon::output;
 
-use super::credentials;
-use crate::operations::Environment;
 use crate::operations::credentials::kubeconfig::router_ca;
-use crate::operations::credentials::{Access, Role};
 
 /// Longest file with authorities: the system's own bundles have some 250 KiB.
 const LONGEST_CA: u64 = 1024 * 1024;
-
-/// `provisioner kubeconfig`.
-#[derive(Debug, Args)]
-pub(super) struct KubeconfigArgs {
-    /// Lifetime of the credential: 10m to 365d
-    #[arg(long, value_name = "DURATION", default_value = "12h", value_parser = credentials::expiry)]
-    expires: Duration,
-    #[command(flatten)]
-    file: FileArgs,
-}
 
 /// Where a kubeconfig goes, and whom it trusts.
 #[derive(Debug, Args)]
@@ -52,21 +38,6 @@ pub(super) struct Kubeconfig {
     file: Option<Replacement>,
     /// The files that it is merged into.
     merged_into: Option<Vec<PathBuf>>,
-}
-
-/// Runs it; gives the exit status.
-pub(super) fn run(
-    args: &KubeconfigArgs,
-    cluster: &ClusterSpec,
-    environment: &Environment<'_>,
-) -> anyhow::Result<u8> {
-    let access = Access {
-        name: credentials::own_name()?,
-        role: Role::ClusterAdmin,
-        namespace: None,
-        expires: args.expires,
-    };
-    credentials::hand_out(&access, &args.file, cluster, environment)
 }
 
 impl FileArgs {

@@ -10,7 +10,7 @@ use super::{FAILED, OK, SpecArgs};
 use crate::operations::{self, Environment};
 
 #[derive(Debug, Args)]
-pub(super) struct LockArgs<F: Args = SpecArgs> {
+pub(crate) struct LockArgs<F: Args = SpecArgs> {
     #[command(subcommand)]
     command: LockCommand<F>,
 }
@@ -33,7 +33,7 @@ pub(super) fn run(args: &LockArgs, scope: Scope<'_>) -> Result<u8> {
     run_on(args, &cluster.read(scope)?.0, &cluster.environment(scope)?)
 }
 
-pub(super) fn run_on(
+pub(crate) fn run_on(
     args: &LockArgs<impl Args>,
     spec: &ClusterSpec,
     environment: &Environment<'_>,

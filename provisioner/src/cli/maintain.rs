@@ -21,7 +21,7 @@ pub(super) struct MaintainArgs {
 
 /// The options that the platform's command has too.
 #[derive(Debug, Args)]
-pub(super) struct RollArgs {
+pub(crate) struct RollArgs {
     /// Maintain only these hosts, separated by commas
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     hosts: Vec<String>,
@@ -33,11 +33,11 @@ pub(super) struct RollArgs {
     window: Option<Window>,
     /// Do not ask for confirmation
     #[arg(long, short)]
-    pub(super) yes: bool,
+    pub(crate) yes: bool,
 }
 
 impl RollArgs {
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         maintain: impl FnOnce(&MaintainOptions) -> Result<usize, Error>,
     ) -> Result<u8> {

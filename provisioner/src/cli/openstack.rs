@@ -96,7 +96,7 @@ pub(super) fn run(args: &OpenStackArgs) -> Result<u8> {
 ///
 /// # Errors
 /// Every problem, or why the cloud could not be asked.
-pub(super) fn check(settings: &OpenStackFile) -> Result<()> {
+pub(crate) fn check(settings: &OpenStackFile) -> Result<()> {
     let provider = Unpacked::new(settings)?;
     let response = provider.command("check").stdin(Stdio::null()).output();
     let response = response.with_context(|| format!("cannot run {PYTHON}: {INSTALL_SDK}"))?;

@@ -131,7 +131,7 @@ pub(super) fn run(args: &PlanArgs, scope: Scope<'_>) -> Result<u8> {
 }
 
 /// With `json`, also prints a failure to plan as a problem of the file.
-pub(super) fn with_json_error<T>(result: Result<T>, file: &Path, json: bool) -> Result<T> {
+pub(crate) fn with_json_error<T>(result: Result<T>, file: &Path, json: bool) -> Result<T> {
     if json && let Err(error) = &result {
         let code = match error.downcast_ref() {
             Some(Error::Invalid(_)) => Code::Configuration,
@@ -145,7 +145,7 @@ pub(super) fn with_json_error<T>(result: Result<T>, file: &Path, json: bool) -> 
 }
 
 /// Prints a plan, and returns the exit code.
-pub(super) fn report(
+pub(crate) fn report(
     scope: Scope<'_>,
     plan: &Plan,
     problems: &[Problem],

@@ -12,7 +12,7 @@ use config::pool::{PoolFile, parse_host_key};
 use daemon::{files, output, table};
 
 use super::OK;
-use super::platform::remote;
+use crate::platform::cli::remote;
 use crate::service::CloudInit;
 
 #[derive(Debug, Args)]

@@ -22,7 +22,7 @@ pub(super) struct ResetArgs {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct DestroyArgs<F: Args = SpecArgs> {
+pub(crate) struct DestroyArgs<F: Args = SpecArgs> {
     #[command(flatten)]
     cluster: F,
     /// Do not ask for confirmation
@@ -63,7 +63,7 @@ pub(super) fn destroy(args: &DestroyArgs, scope: Scope<'_>) -> Result<u8> {
 }
 
 /// `environment` takes over Ctrl-C, so it is made after the confirmation.
-pub(super) fn destroy_hosts<'a>(
+pub(crate) fn destroy_hosts<'a>(
     args: &DestroyArgs<impl Args>,
     spec: &ClusterSpec,
     what: &str,

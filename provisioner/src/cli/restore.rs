@@ -14,7 +14,7 @@ use crate::operations::{
     self, ClaimRestore, ClaimRestoreOptions, Departures, PointFile, RestoreOptions, RestorePolicy,
     RestoredVolumes,
 };
-use crate::phases::volumes::transfer::replace::UndoPolicy;
+use crate::volumes::phases::transfer::replace::UndoPolicy;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {

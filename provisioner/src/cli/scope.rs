@@ -12,7 +12,7 @@ use crate::operations::{Plan, StateDirectory, Step, Target};
 
 /// A [`Target`], with what the command line needs to reach it.
 #[derive(Clone, Copy)]
-pub(super) enum Scope<'a> {
+pub(crate) enum Scope<'a> {
     Cluster,
     Ordered(&'a Ordered),
     Platform,
@@ -36,7 +36,7 @@ impl<'a> Scope<'a> {
 }
 
 /// Stands in for `cluster.yaml` in `provisioner fleet run`.
-pub(super) struct Ordered {
+pub(crate) struct Ordered {
     pub(super) target: driver::Target,
     pub(super) ssh_config: Option<PathBuf>,
     pub(super) state: StateDirectory,

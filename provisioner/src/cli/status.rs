@@ -34,7 +34,7 @@ pub(super) fn run(args: &StatusArgs, scope: Scope<'_>) -> Result<u8> {
     Ok(if status.healthy { OK } else { FAILED })
 }
 
-pub(super) fn hosts(hosts: &[HostStatus]) -> String {
+pub(crate) fn hosts(hosts: &[HostStatus]) -> String {
     let mut text = String::new();
     let gib = |bytes: u64| bytes >> 30;
     for host in hosts {
@@ -178,7 +178,7 @@ fn for_people(status: &Status) -> String {
 }
 
 /// The tenant's problems have a section of their own.
-pub(super) fn of_operator(problems: &[Problem]) -> Vec<String> {
+pub(crate) fn of_operator(problems: &[Problem]) -> Vec<String> {
     let own = problems.iter().filter(|it| it.owner == Owner::Operator);
     own.map(|it| it.what.clone()).collect()
 }
@@ -191,7 +191,7 @@ fn summary<'a>(healthy: &'a str, problems: &[Problem], of_platform: &[String]) -
     }
 }
 
-pub(super) fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {
+pub(crate) fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {
     let _ = writeln!(text, "{name:16} {summary}");
     indented(text, details);
 }

@@ -21,13 +21,13 @@ const DEFRAGMENT: &str = "Each etcd member pauses in turn, and so does any API s
 
 impl SpecArgs {
     /// For a command that a signal may kill at any moment. Progress is printed as plain lines.
-    pub(super) fn environment<'a>(&self, scope: Scope<'a>) -> Result<Environment<'a>> {
+    pub(crate) fn environment<'a>(&self, scope: Scope<'a>) -> Result<Environment<'a>> {
         self.environment_with(scope, false, CancelToken::default())
     }
 
     /// For a command that stops in an orderly way at the first SIGINT or SIGTERM. The second one exits at once.
     /// `is_live`: draw progress bars if standard error is a terminal.
-    pub(super) fn interruptible<'a>(
+    pub(crate) fn interruptible<'a>(
         &self,
         scope: Scope<'a>,
         is_live: bool,
@@ -90,7 +90,7 @@ fn holder() -> String {
 }
 
 /// Prints every plan, and asks for confirmation unless `yes` or `approval` covers it.
-pub(super) fn approver<'a>(
+pub(crate) fn approver<'a>(
     scope: Scope<'a>,
     spec: &ClusterSpec,
     approval: Approval,

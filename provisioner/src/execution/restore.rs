@@ -22,10 +22,10 @@ use daemon::timestamp::{rfc3339, since_epoch};
 use crate::backup::archive::{self, Backup};
 use crate::backup::kept;
 use crate::host::site::Site;
-use crate::model::catalog::parse_time;
 use crate::model::render::etcd::{DATA, STATE, peer_url};
 use crate::model::render::masters;
 use crate::phases::etcd::{data, recovery};
+use crate::volumes::model::catalog::parse_time;
 
 /// The new data directory, until it replaces the old one.
 const STAGED: &str = "/var/lib/etcd/data.restored";

@@ -25,12 +25,13 @@ use std::path::{Path, PathBuf};
 use agent::release::{BINARIES, GatehouseRelease};
 use agent::sha256;
 use anyhow::Context as _;
+use archive::Held;
 pub(crate) use checked::Checked;
 pub(crate) use create::{Created, check_output, create, header, recreate, template_fault};
 pub(crate) use linkage::Linkage;
 pub(crate) use manifest::{Item, MANIFEST, check_word};
 pub(crate) use place::ItemReader;
-use place::{Held, Place};
+use place::Place;
 pub(crate) use releases::LeftOut;
 use serde::Serialize;
 

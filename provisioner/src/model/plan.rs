@@ -2,6 +2,7 @@
 
 pub(crate) mod action;
 mod approval;
+mod assembly;
 pub(crate) mod capacity;
 pub(crate) mod difference;
 mod field_change;
@@ -10,7 +11,6 @@ pub(crate) mod isolation;
 pub(crate) mod names;
 pub(crate) mod packages;
 mod phase;
-pub(crate) mod placement;
 pub(crate) mod reserved;
 mod ssh_sources;
 mod text;
@@ -32,7 +32,7 @@ pub(crate) use phase::Phase;
 use serde::Serialize;
 pub(crate) use text::shown;
 pub(crate) use view::View;
-pub(crate) use view_part::{ClusterPart, PlatformPart, PlatformRun, ViewPart};
+pub(crate) use view_part::{ClusterPart, ViewPart};
 
 use self::action::{AddonChange, EtcdChange, NodeChange, VolumeChange};
 use crate::model::render;

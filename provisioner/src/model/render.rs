@@ -25,7 +25,6 @@ pub(crate) mod name_servers;
 pub(crate) mod network_policy;
 pub mod nodeguard;
 mod oidc;
-pub mod platform;
 mod pod_addresses;
 pub(crate) mod pod_security;
 pub mod registrar;
@@ -34,7 +33,7 @@ pub mod reserved;
 mod scheduler;
 pub(crate) mod ssh_server;
 mod storage;
-mod unit;
+pub(crate) mod unit;
 pub mod volumes;
 pub(crate) mod wireguard;
 
@@ -43,7 +42,9 @@ pub(crate) use config::yaml;
 #[cfg(test)]
 mod tests;
 
+use std::any::Any;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::net::IpAddr;
 
 pub use addons::{ingress, manifests};
@@ -52,10 +53,13 @@ use agent::isolation::{Isolation, Stage};
 use agent::layout;
 pub use cgroups::CgroupDriver;
 use config::cluster::{ClusterSpec, Host};
+use config::guard::DenyList;
 use config::net::IpRange;
 use config::plans::Size;
+use config::platform::PlatformSpec;
 use config::roles::Role;
 pub use manifest::{MANAGED, Manifest};
+use serde_json::Value;
 pub(crate) use ssh_server::SSHD_CONFIG;
 pub use ssh_server::SshServer;
 
@@ -110,13 +114,29 @@ pub struct Context<'a> {
     /// The SHA-256 of its kubelet's current configuration.
     pub kubelet_config: Option<&'a str>,
     /// Set if it is an edge host, which has the platform's components in place of a cluster's.
-    pub platform: Option<&'a platform::Platform>,
+    pub platform: Option<&'a dyn EdgeHosts>,
 }
 
 impl Context<'_> {
     fn stage(&self) -> Stage {
         self.isolation.stage
     }
+}
+
+/// What the platform adds to the rendering and the plan of its hosts. It keeps `model` from depending on the platform's code.
+pub trait EdgeHosts: Any + Debug + Send + Sync {
+    /// `platform.yaml`.
+    fn spec(&self) -> &PlatformSpec;
+
+    /// The wanted components of a host, in the order in which they start.
+    fn components(&self, context: &Context<'_>, is_wanted: &dyn Fn(&str) -> bool)
+    -> Vec<Component>;
+
+    /// The node guard's `expose` entries for a host's router.
+    fn exposed(&self, host: &Host) -> Vec<Value>;
+
+    /// The deny list of a host's node guard, if it has one.
+    fn deny_list(&self, host: &Host) -> Option<&DenyList>;
 }
 
 /// A node that belongs to the cluster, or still does.
@@ -154,7 +174,7 @@ pub(crate) fn components_named(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Vec<Component> {
     if let Some(platform) = context.platform {
-        return platform.components(context, is_wanted);
+        return platform.components(context, &is_wanted);
     }
     context
         .stack
@@ -238,7 +258,7 @@ pub(crate) fn empty(name: &'static str) -> Component {
 }
 
 /// A program or image of the bundle.
-fn item(name: &str) -> File {
+pub(crate) fn item(name: &str) -> File {
     File {
         path: layout::program(name),
         mode: 0o755,
@@ -249,7 +269,7 @@ fn item(name: &str) -> File {
 }
 
 /// Configuration that anybody on the host may read: it holds no secret.
-fn text(path: impl Into<String>, text: impl Into<String>) -> File {
+pub(crate) fn text(path: impl Into<String>, text: impl Into<String>) -> File {
     File {
         path: path.into(),
         mode: 0o644,
@@ -260,7 +280,7 @@ fn text(path: impl Into<String>, text: impl Into<String>) -> File {
 }
 
 /// Configuration that its program follows by itself.
-fn live(path: impl Into<String>, content: impl Into<String>) -> File {
+pub(crate) fn live(path: impl Into<String>, content: impl Into<String>) -> File {
     File {
         live: true,
         ..text(path, content)
@@ -268,12 +288,12 @@ fn live(path: impl Into<String>, content: impl Into<String>) -> File {
 }
 
 /// The text of a unit.
-fn unit_file(name: &str, content: String) -> File {
+pub(crate) fn unit_file(name: &str, content: String) -> File {
     text(format!("{}/{name}", layout::UNITS), content)
 }
 
 /// Key material that masters share.
-fn shared(shared: Shared) -> File {
+pub(crate) fn shared(shared: Shared) -> File {
     let public = matches!(
         shared,
         Shared::AuthorityCertificate(_) | Shared::ServiceAccountPublic
@@ -293,7 +313,12 @@ pub(crate) fn authority(authority: Authority) -> &'static str {
 }
 
 /// A client's certificate.
-fn client(stem: &str, authority: Authority, user: &str, group: Option<&str>) -> Certificate {
+pub(crate) fn client(
+    stem: &str,
+    authority: Authority,
+    user: &str,
+    group: Option<&str>,
+) -> Certificate {
     Certificate {
         stem: stem.to_owned(),
         authority,
@@ -308,7 +333,7 @@ fn client(stem: &str, authority: Authority, user: &str, group: Option<&str>) -> 
 }
 
 /// A certificate that its owner also shows to its own clients, under the host's names.
-fn server(certificate: Certificate, host: &Host) -> Certificate {
+pub(crate) fn server(certificate: Certificate, host: &Host) -> Certificate {
     Certificate {
         names: vec![
             "localhost".to_owned(),

@@ -13,8 +13,7 @@ pub(crate) mod registry;
 #[cfg(test)]
 pub(crate) mod released;
 mod requests;
-mod scheduling;
-mod volumes;
+pub(crate) mod scheduling;
 
 use std::collections::BTreeMap;
 
@@ -31,9 +30,10 @@ use self::nodes::Node;
 pub(crate) use self::records::Record;
 use self::records::Records;
 use self::requests::Requests;
-use self::volumes::Volume;
 use crate::model::kube::{self, Pod, Selection};
 use crate::model::render::admin;
+use crate::volumes::model::state;
+use crate::volumes::model::state::Volume;
 
 /// The query for a worker's volumes.
 pub(crate) const INVENTORY: &str = "volumes";
@@ -172,7 +172,7 @@ impl ClusterState {
         let claims = masters.list(nodes::CLAIM_OBJECTS, &nodes::claim_uids());
         if let (Some(volumes), Some(claims), Some(nodes)) = (&mut volumes, claims, &nodes) {
             let deleted = claims.into_iter().filter(|claim| claim.is_terminating);
-            volumes::release_deleted(volumes, &deleted.map(|claim| claim.value).collect(), nodes);
+            state::release_deleted(volumes, &deleted.map(|claim| claim.value).collect(), nodes);
         }
         Self {
             nodes,

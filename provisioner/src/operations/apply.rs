@@ -18,7 +18,6 @@ use self::execution::update_peer_lists;
 pub(super) use self::stage::Rotation;
 use self::stage::StageProgress;
 use super::credentials::purge::Purge;
-use super::{Departures, platform};
 use crate::checks::health;
 use crate::execution::Setbacks;
 use crate::execution::journal::Journal;
@@ -27,8 +26,10 @@ use crate::host::site::Site;
 use crate::model::error::Error;
 use crate::model::plan::Step;
 use crate::model::target::Remedy;
-use crate::phases::platform::adoption;
+use crate::operations::Departures;
 use crate::planning::survey::Wanted;
+use crate::platform::operations::{options, scheduled, status};
+use crate::platform::phases::adoption;
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
 /// etcd's members while none of them answered, is found later than at first. Migrations take a round for each stage, and so
@@ -48,7 +49,7 @@ pub struct ApplyOptions {
     /// propose its [harmless part](super::Plan::harmless_part).
     pub is_unattended: bool,
     /// Those for the platform.
-    pub platform: platform::Options,
+    pub platform: options::Options,
 }
 
 /// The result of [`apply`].
@@ -100,8 +101,8 @@ pub(crate) fn apply_with_order(
 /// Waits for the platform's routers, or for a cluster's route and pod network.
 pub(super) fn wait_until_serving(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
     if wanted.platform.is_some() {
-        platform::status::wait(wanted, site)?;
-        return platform::scheduled::await_current_backup(wanted, site);
+        status::wait(wanted, site)?;
+        return scheduled::await_current_backup(wanted, site);
     }
     if let Some(edge) = &site.edge {
         health::routes::wait_for_api(site, edge);
@@ -130,7 +131,7 @@ impl<'a> Reconciler<'a> {
     ) -> Result<Self> {
         let (mut site, unreachable) = match wanted.platform {
             Some(_) => (
-                platform::connect(wanted, &options.platform, environment)?,
+                options::connect(wanted, &options.platform, environment)?,
                 BTreeMap::new(),
             ),
             None => Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?,

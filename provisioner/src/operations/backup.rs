@@ -15,18 +15,19 @@ pub use crate::backup::archive::Manifest;
 pub use crate::backup::key_files::KeyPair;
 use crate::backup::restic::Restic;
 pub use crate::backup::secrets::Tally;
-use crate::backup::volumes::points;
-pub use crate::backup::volumes::points::RestorePoint;
-pub use crate::backup::volumes::{
-    Retention, SharedQuota, VolumeFailure, VolumeOptions, VolumeOutcome, VolumesOutcome,
-};
-use crate::backup::{archive, destination, kept, take, trial, volumes};
+use crate::backup::{archive, destination, kept, take, trial};
 use crate::host::environment::{CancelToken, Environment};
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
-pub use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
 use crate::model::render::backup::{FOLDER, STAMP};
+use crate::volumes;
+use crate::volumes::backup::points;
+pub use crate::volumes::backup::points::RestorePoint;
+pub use crate::volumes::backup::{
+    Retention, SharedQuota, VolumeFailure, VolumeOptions, VolumeOutcome, VolumesOutcome,
+};
+pub use crate::volumes::model::catalog::VolumeBackup;
 
 /// Options of [`create`].
 pub struct BackupOptions<'a> {
@@ -66,7 +67,7 @@ pub enum Destination<'a> {
 }
 
 /// The public keys to which a backup is encrypted; at least one.
-pub struct Recipients(pub(super) Vec<Box<dyn Recipient + Send>>);
+pub struct Recipients(pub(crate) Vec<Box<dyn Recipient + Send>>);
 
 /// Backs up etcd, the volumes, the masters' CAs and keys, and `cluster.yaml`.
 ///
@@ -157,7 +158,7 @@ fn write_point(
     mut options: VolumeOptions,
     is_scheduled: bool,
 ) -> Result<VolumesOutcome> {
-    let sources = volumes::sources::list(&site);
+    let sources = volumes::backup::sources::list(&site);
     if !is_scheduled && sources.as_ref().is_none_or(|it| !it.is_empty()) {
         site.add_workers()?;
     }
@@ -171,7 +172,7 @@ fn write_point(
         options.is_final || site.spec.hosts().any(|(_, it)| site.host(&it.name).is_ok()),
         Error::Unreachable("no host of the cluster is reachable: check the hosts".to_owned())
     );
-    let mut run = volumes::Run::new(&site, sources, options, is_scheduled);
+    let mut run = volumes::backup::Run::new(&site, sources, options, is_scheduled);
     run.take(site.connected_masters().next())?;
     run.finish_point()
 }
@@ -184,7 +185,7 @@ fn write(
     let sources = if options.pre_change {
         Some(Vec::new())
     } else {
-        volumes::sources::list(&site)
+        volumes::backup::sources::list(&site)
     };
     if !is_scheduled && sources.as_ref().is_none_or(|it| !it.is_empty()) {
         site.add_workers()?;
@@ -205,7 +206,7 @@ fn write(
         )),
         Destination::Stream(_) => None,
     });
-    let mut volumes = volumes::Run::new(site, sources, options.volumes, is_scheduled);
+    let mut volumes = volumes::backup::Run::new(site, sources, options.volumes, is_scheduled);
     let (text, recipients) = (options.spec_text.to_owned(), &options.recipients.0);
     let take = |output: &mut dyn Write| match options.pre_change {
         true => kept::take(site, text, recipients, output),

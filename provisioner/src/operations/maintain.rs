@@ -8,16 +8,16 @@ use config::broker::Window;
 use daemon::timestamp::{from_unix_seconds, rfc3339, unix_millis};
 
 use super::apply::wait_until_serving;
-use super::platform::installed;
 use crate::execution::journal::Journal;
 use crate::execution::{self, Setbacks};
 use crate::host::environment::{Environment, Proposal};
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::plan::{Plan, Step};
-use crate::phases::platform::wait_for_rollouts;
 use crate::phases::{maintenance, security_updates};
 use crate::planning::survey::Wanted;
+use crate::platform::operations::installed;
+use crate::platform::phases::wait_for_rollouts;
 
 /// Options of [`maintain`].
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ pub fn maintain(
     let first = if updates.is_empty() { &plan } else { &updates };
     site.environment.propose(&Proposal::Plan(first))?;
     if wanted.platform.is_some() {
-        super::platform::audit::record(site, "platform maintain");
+        crate::platform::operations::audit::record(site, "platform maintain");
     }
     let run = Run {
         wanted,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use crate::host::environment::Environment;
 use crate::host::site::Site;
-use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
-use crate::model::plan::{Plan, View, placement};
+use crate::model::plan::{Plan, View};
 use crate::model::problem::{Code, Problem};
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::planning::survey::{Found, Wanted};
+use crate::volumes::model::catalog::VolumeBackup;
+use crate::volumes::model::placement;
 
 /// The steps that would make the hosts match the spec, and the preflight problems.
 #[derive(Clone, Debug)]
@@ -128,7 +129,7 @@ impl Departures {
         Ok(found)
     }
 
-    pub(super) fn view<'a>(&self, wanted: &'a Wanted, found: &'a Found) -> View<'a> {
+    pub(crate) fn view<'a>(&self, wanted: &'a Wanted, found: &'a Found) -> View<'a> {
         let mut view = wanted.view(found);
         view.abandoned.clone_from(&self.abandon);
         if let Some(cluster) = view.part.cluster_mut() {

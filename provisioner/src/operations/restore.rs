@@ -5,12 +5,7 @@
 //! connected again, and the controllers start last. The masters keep a mark until the correction is done, so that a repeated run
 //! completes it.
 
-pub(super) mod claims;
-mod corrections;
-mod new_claim;
-mod objects;
-pub(super) mod rescue;
-pub(super) mod volumes;
+mod options;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,13 +17,11 @@ use anyhow::{Context as _, Result};
 use config::cluster::ClusterSpec;
 use daemon::timestamp::rfc3339;
 
-pub use self::claims::{ClaimRestore, restore_claims};
-pub use self::volumes::RestoredVolumes;
-use super::Departures;
+pub use self::options::RestoreOptions;
 use super::apply::{ApplyOptions, Reconciler, Rotation, report_unfinished_run};
+use super::credentials::accounts;
 use super::credentials::ledger::Ledger;
 use super::credentials::purge::Purge;
-use super::credentials::{Revoked, accounts};
 use crate::backup::archive::{self, Backup};
 use crate::backup::trial;
 use crate::execution::restore::source::{self, EtcdSource};
@@ -42,30 +35,12 @@ use crate::model::render::masters;
 use crate::model::state::records;
 use crate::model::target::Remedy;
 use crate::phases::record;
-use crate::phases::volumes::transfer::replace::UndoPolicy;
 use crate::planning::survey::{Found, Wanted};
-
-/// Options of [`restore`](fn@restore).
-#[derive(Clone, Debug)]
-pub struct RestoreOptions<'a> {
-    /// The backup file.
-    pub backup: &'a Path,
-    /// The file with a private key that decrypts it.
-    pub identity: &'a Path,
-    /// What happens to hosts that are no longer in the spec. Set `abandon_all` to restore to new hosts.
-    pub departures: Departures,
-    /// Do not [verify](super::backup::verify) the backup on this machine first.
-    pub skip_verify: bool,
-    /// Further credentials to delete from the restored data before the API servers start. Those that were
-    /// [revoked](super::credentials::revoke) are always deleted.
-    pub revoked: Option<&'a Revoked>,
-    /// Which volumes get the backup's data.
-    pub volumes: RestoredVolumes,
-    /// Where that data is. Default: beside the backup file.
-    pub volume_directory: Option<&'a Path>,
-    /// Restore the objects and the volumes from the newest restore points, and not as of the backup.
-    pub uses_newest_points: bool,
-}
+pub use crate::volumes::operations::claims::{ClaimRestore, restore_claims};
+use crate::volumes::operations::objects;
+use crate::volumes::operations::recovery;
+pub use crate::volumes::operations::recovery::RestoredVolumes;
+use crate::volumes::phases::transfer::replace::UndoPolicy;
 
 /// The choices that [`RestoreOptions`] lacks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -156,7 +131,7 @@ pub(crate) fn restore_with(
         // The backup's own data does not need the directory's records.
         false => (own, newest.and_then(Result::ok)),
     };
-    let volumes = volumes::Recovery {
+    let volumes = recovery::Recovery {
         wanted,
         backup: data
             .filter(|_| options.volumes != RestoredVolumes::None)
@@ -332,7 +307,7 @@ fn replace_etcd(restore: &Restore<'_>, view: &View<'_>, source: &EtcdSource) -> 
 /// Returns when the objects were saved if some corrections are left. An admission webhook may refuse them until its pods run.
 fn start_api(
     reconciler: &mut Reconciler<'_>,
-    volumes: &volumes::Recovery<'_>,
+    volumes: &recovery::Recovery<'_>,
     has_workers: bool,
 ) -> Result<Option<u64>, Error> {
     volumes.fill_directories(&reconciler.site)?;

@@ -60,7 +60,7 @@ pub struct Status {
     pub(crate) etcd: health::etcd::Report,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<health::backups::Report>,
-    pub(crate) volumes: health::volumes::Report,
+    pub(crate) volumes: crate::volumes::checks::Report,
     pub(crate) hosts: Vec<HostStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) domains: Vec<Domain>,
@@ -266,7 +266,7 @@ pub(crate) fn status_with<T>(
         ),
         etcd,
         backups,
-        volumes: health::volumes::Report::of(&view, &cluster),
+        volumes: crate::volumes::checks::Report::of(&view, &cluster),
         hosts,
         domains: health::domains::checked(&site, &view, &found.domains),
         isolation: health::isolation::Report::of(&view),
@@ -314,7 +314,7 @@ pub(crate) fn status_with<T>(
 }
 
 /// `unreachable`: the hosts that were not inspected, with the reasons.
-pub(super) fn of_hosts(view: &View<'_>, unreachable: &BTreeMap<String, String>) -> Vec<HostStatus> {
+pub(crate) fn of_hosts(view: &View<'_>, unreachable: &BTreeMap<String, String>) -> Vec<HostStatus> {
     let mut hosts: Vec<HostStatus> = view.hosts.iter().map(|seen| of_host(view, seen)).collect();
     for (role, host) in view.spec.hosts() {
         if let Some(reason) = unreachable.get(&host.name) {
@@ -431,7 +431,7 @@ mod tests {
                 problems: Vec::new(),
             },
             backups: None,
-            volumes: health::volumes::Report::default(),
+            volumes: crate::volumes::checks::Report::default(),
             hosts: Vec::new(),
             isolation: health::isolation::Report::default(),
             network: Checked {

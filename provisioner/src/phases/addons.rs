@@ -11,7 +11,6 @@ use anyhow::{Context as _, Result, anyhow};
 use config::cluster::IngressController;
 use serde_json::{Value, json};
 
-use super::{Phase, ingress, rollout, volumes};
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
 use crate::model::kube::{self, Workload};
@@ -23,6 +22,8 @@ use crate::model::render::addons::{admission, metrics_server, network_policies, 
 use crate::model::render::ingress::template;
 use crate::model::stack;
 use crate::model::state::addons::NOTE;
+use crate::phases::{Phase, ingress, rollout};
+use crate::volumes;
 
 const CLASS: &str = "IngressClass";
 
@@ -39,7 +40,7 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &
         !it.is_ingress() && !elsewhere.contains(&it.name)
     });
     plan_removals(phase, view, plan);
-    volumes::plan_repairs(phase, view, plan);
+    volumes::phases::plan_repairs(phase, view, plan);
     // A meshed ingress needs the injector, and follows it.
     if !view.stack.linkerd {
         plan_ingress(phase, view, cluster, plan);
@@ -54,7 +55,9 @@ pub(crate) fn plan_ingress(phase: Phase, view: &View<'_>, cluster: &ClusterPart,
     });
     if let Some(first) = view.masters().next() {
         plan.steps
-            .extend(ingress::removals(phase, view, &first.host.name));
+            .extend(ingress::removals(phase, view, &first.host.name, |it| {
+                is_noted(view, it)
+            }));
     }
 }
 
@@ -118,7 +121,7 @@ pub(super) fn plan_manifests(
 }
 
 /// Whether the cluster has some version of a manifest.
-pub(super) fn is_noted(view: &View<'_>, manifest: &Manifest) -> bool {
+fn is_noted(view: &View<'_>, manifest: &Manifest) -> bool {
     noted_as(view, &key(manifest)).is_some()
 }
 
@@ -247,7 +250,7 @@ pub(crate) fn complete(manifest: &Manifest, bundle: &Bundle) -> Result<Manifest>
 /// If the API server refuses it, or its pods do not become ready in time.
 pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let mut complete = complete(manifest, site.bundle.context("there is no bundle")?)?;
-    volumes::prepare(site, &mut complete.objects)?;
+    volumes::phases::prepare(site, &mut complete.objects)?;
     if manifest.name == metrics_server::ADDON.name {
         metrics_certificate::fill(site, &mut complete.objects)?;
     }

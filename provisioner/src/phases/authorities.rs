@@ -71,7 +71,7 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 /// The key material as a component without a unit.
-pub(super) fn component() -> Component {
+pub(crate) fn component() -> Component {
     let files = Shared::ALL.iter().map(|shared| File {
         path: layout::shared(*shared).to_owned(),
         mode: shared.mode(),

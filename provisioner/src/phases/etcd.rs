@@ -12,6 +12,7 @@ mod snapshot;
 
 use std::net::IpAddr;
 
+use anyhow::Result;
 use config::cluster::Host;
 pub(crate) use conflicts::conflict;
 pub(crate) use membership::{run, step_down, wait_for_voters};
@@ -20,6 +21,7 @@ pub(crate) use snapshot::plan_snapshot;
 use self::data::has_data;
 use super::Phase;
 use crate::backup::kept;
+use crate::host::site::Site;
 pub(crate) use crate::model::plan::action::EtcdChange as Change;
 use crate::model::plan::{Action, Plan, Seen, Step, View};
 use crate::model::render::etcd::{DATA, MEMBER, UNIT, WAL, peer_url};
@@ -327,4 +329,17 @@ fn promotion(phase: Phase, seen: &Seen<'_>) -> Step {
 
 pub(super) fn step(phase: Phase, host: &str, what: &str, reason: &str, change: Change) -> Step {
     Step::new(phase, host, what, reason, Action::Etcd(change)).alone()
+}
+
+/// Succeeds on a member that is part of a quorum. Unlike `endpoint health`, it also does under the NOSPACE alarm.
+const READ: [&str; 2] = ["get", "health"];
+
+/// Waits until a host's member serves reads.
+fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
+    site.wait(
+        host,
+        "an etcd quorum",
+        crate::model::render::etcd::etcdctl(&READ),
+        60,
+    )
 }

@@ -10,11 +10,12 @@ use agent::protocol::{Answer, Request};
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{Ingress, IngressController};
 
-use super::{Phase, addons, etcd, mutual_tls};
+use super::{Phase, etcd, mutual_tls};
 use crate::host::site::Site;
 use crate::model::kube;
 pub(crate) use crate::model::plan::action::IngressChange as Change;
 use crate::model::plan::{Action, ClusterPart, Step, View};
+use crate::model::render::Manifest;
 use crate::model::render::ingress::{CLASS, LABEL, NAME, canary, controller, name};
 use crate::model::stack::ingress::{ALL, image};
 use crate::model::state::addons::{current, ingress_service};
@@ -64,14 +65,19 @@ pub(super) fn comparison(
 }
 
 /// Controllers that the cluster still has and the file does not want.
-pub(super) fn removals(phase: Phase, view: &View<'_>, host: &str) -> Vec<Step> {
+pub(super) fn removals(
+    phase: Phase,
+    view: &View<'_>,
+    host: &str,
+    is_installed: impl Fn(&Manifest) -> bool,
+) -> Vec<Step> {
     let wanted = match view.spec.components.ingress {
         Ingress::Only(it) => vec![it],
         _ => view.stack.ingress.clone(),
     };
     let removal = |it| {
         let manifest = controller(it, view.spec, view.stack, "");
-        if wanted.is_empty() || wanted.contains(&it) || !addons::is_noted(view, &manifest) {
+        if wanted.is_empty() || wanted.contains(&it) || !is_installed(&manifest) {
             return None;
         }
         let what = format!("remove {}", name(it));

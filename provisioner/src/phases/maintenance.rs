@@ -12,9 +12,10 @@ use crate::host::site::Site;
 use crate::host::wait::unless;
 use crate::model::plan::action::Maintenance;
 use crate::model::plan::{Action, Plan, Seen, Step, View};
-use crate::model::render::{self, platform, registrar};
+use crate::model::render::{self, registrar};
 use crate::model::target::Remedy;
 use crate::model::untrusted;
+use crate::platform;
 
 /// The steps for these hosts, or for all if none is named. Masters come first, and of them etcd's leader last.
 ///
@@ -175,13 +176,13 @@ fn stop_serving(site: &Site<'_>, host: &str, what: &Maintenance) -> Result<()> {
     if what.units.contains(&render::etcd::UNIT) {
         etcd::step_down(site, host);
     }
-    if site.is_worker(host) && !what.units.contains(&platform::ROUTER_UNIT) {
+    if site.is_worker(host) && !what.units.contains(&platform::model::ROUTER_UNIT) {
         nodes::remove_ingress_if_drained(site, host)?;
     }
     let serving = [
         registrar::UNIT,
-        platform::BROKER_UNIT,
-        platform::ROUTER_UNIT,
+        platform::model::BROKER_UNIT,
+        platform::model::ROUTER_UNIT,
     ]
     .into_iter()
     .chain(MASTER_UNITS);

@@ -13,19 +13,21 @@ use config::cluster::{ClusterSpec, Ingress};
 use config::roles::Role;
 use serde_json::{Value, json};
 
-pub(super) use self::drain::cordon;
+pub(crate) use self::drain::cordon;
 use self::drain::vacate;
-use super::{Phase, etcd, removal, volumes, workers};
 use crate::host::site::Site;
 use crate::host::wait::unless;
 use crate::model::error::Error;
 use crate::model::kube::{self, Node, Pod, Selection};
 pub(crate) use crate::model::plan::action::NodeChange as Change;
-use crate::model::plan::{Action, ClusterPart, Plan, Seen, Step, View, placement};
+use crate::model::plan::{Action, ClusterPart, Plan, Seen, Step, View};
 use crate::model::render::ingress::{self, WITHOUT_INGRESS};
 use crate::model::render::{MANAGED, registrar};
 use crate::model::state::Record;
 use crate::model::state::nodes::{LABEL, VACATED};
+use crate::phases::{Phase, etcd, removal};
+use crate::volumes;
+use crate::volumes::model::placement;
 
 /// How long kubelet and pods are waited for when kubelet has begun anew.
 const SETTLE: Duration = Duration::from_secs(30);
@@ -133,7 +135,7 @@ fn registration(phase: Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
     let restarts = plan
         .steps
         .iter()
-        .any(|it| it.host == *name && workers::restarts_kubelet(it));
+        .any(|it| it.host == *name && restarts_kubelet(it));
     let (what, reason) = ("restart kubelet", "its Node does not exist");
     (seen.facts.is_active(UNIT) && !restarts)
         .then(|| Step::new(phase, name, what, reason, Action::Restart(UNIT)))
@@ -166,8 +168,9 @@ pub(crate) fn plan_departures(
         let abandoned = view.abandoned.contains(name);
         if record.role.is_worker() {
             let placement = &placements[name];
-            plan.steps
-                .extend(volumes::departure(phase, view, cluster, name, placement));
+            plan.steps.extend(volumes::phases::departure(
+                phase, view, cluster, name, placement,
+            ));
             let all = placement
                 .groups
                 .iter()
@@ -187,7 +190,7 @@ pub(crate) fn plan_departures(
 }
 
 /// Adds the steps that take a leaving host out of etcd and reset it. An edge host has no Node, and needs only these.
-pub(super) fn plan_host_removal(
+pub(crate) fn plan_host_removal(
     phase: Phase,
     view: &View<'_>,
     records: &[Record],
@@ -416,7 +419,7 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
 }
 
 /// Says whether the node takes pods again: somebody else's cordon stays.
-pub(super) fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
+pub(crate) fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
     let opens = node(site, host)?
         .metadata
         .annotations
@@ -453,4 +456,10 @@ fn delete(site: &Site<'_>, host: &str) -> Result<()> {
     // Until kube-proxy has heard of it everywhere.
     site.environment.clock.sleep(Duration::from_secs(2));
     Ok(())
+}
+
+/// A kubelet that begins takes none of its pods for ready until it has asked them, and Services lead to none of them. Were it
+/// so on all workers, they would lead nowhere.
+pub(super) fn restarts_kubelet(step: &Step) -> bool {
+    matches!(&step.action, Action::Component(component, change) if component.name == "kubelet" && change.restart)
 }

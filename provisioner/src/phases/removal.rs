@@ -8,8 +8,8 @@ use config::roles::Role;
 
 use crate::host::environment::Removal;
 use crate::host::site::{self, Site};
-use crate::model::plan::placement::Transfer;
 use crate::model::state::{self, ClusterState, Seen};
+use crate::volumes::model::placement::Transfer;
 
 /// How long busy masters may take to report. After that the facts are passed on as unknown.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ pub(crate) fn confirm(site: &Site<'_>, role: Role, host: &str) -> Result<()> {
 }
 
 /// As [`confirm`], when these volumes get a copy elsewhere. The gate learns which of those are older than their data.
-pub(super) fn confirm_except(
+pub(crate) fn confirm_except(
     site: &Site<'_>,
     role: Role,
     host: &str,

@@ -52,7 +52,7 @@ fn plan_hosts(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut P
         plan_repairs(phase, view, seen, plan);
         let mut first = plan.steps.len();
         plan.components(phase, view, seen);
-        let restarts = plan.steps[first..].iter().any(restarts_kubelet);
+        let restarts = plan.steps[first..].iter().any(nodes::restarts_kubelet);
         let changes_runtime = plan.steps[first..].iter().any(restarts_runtime);
         if !restarts && !changes_runtime && !node.vacated {
             continue;
@@ -142,12 +142,6 @@ fn reason_to_leave(view: &View<'_>, seen: &Seen<'_>, node: &Node) -> Option<&'st
     } else {
         moves.then_some("its address changes")
     }
-}
-
-/// A kubelet that begins takes none of its pods for ready until it has asked them, and Services lead to none of them. Were it
-/// so on all workers, they would lead nowhere.
-pub(super) fn restarts_kubelet(step: &Step) -> bool {
-    matches!(&step.action, Action::Component(component, change) if component.name == "kubelet" && change.restart)
 }
 
 /// Its step ends only when the runtime has started a container.

@@ -15,13 +15,16 @@ use crate::phases::{
     packages, pod_security, record, registry, sizes, wireguard, workers,
 };
 use crate::planning::preflight;
+use crate::platform::model::PlatformPart;
 
 /// The plan for what is seen.
 #[must_use]
 pub(crate) fn plan(view: &View<'_>) -> Plan {
     match &view.part {
         ViewPart::Cluster(cluster) => plan_cluster(view, cluster),
-        ViewPart::Platform(platform) => crate::phases::platform::plan(view, platform),
+        ViewPart::Platform(platform) => {
+            crate::platform::phases::plan(view, PlatformPart::of(&**platform))
+        }
     }
 }
 

@@ -4,7 +4,6 @@ mod default_backup;
 mod domains;
 pub(crate) mod enrolment;
 mod facts;
-pub(crate) mod platform;
 mod retry;
 pub(crate) mod sick_workers;
 
@@ -36,7 +35,6 @@ use crate::model::pki;
 use crate::model::plan::{Action, ClusterPart, Plan, Step, View, ViewPart, isolation, view};
 use crate::model::problem::{Code, Owner, Problem};
 use crate::model::render::backup::RECIPIENTS;
-use crate::model::render::platform::Source;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
 use crate::model::state;
@@ -45,9 +43,12 @@ use crate::model::state::domains::Domain;
 use crate::model::state::mutual_tls::{Decision, Routers};
 use crate::model::state::registry::Held;
 use crate::model::target::Target;
-use crate::phases::{addons, guard, ingress, network_policy, pod_security, volumes};
+use crate::phases::{addons, guard, ingress, network_policy, pod_security};
 use crate::planning::planner;
 use crate::planning::preflight;
+use crate::platform::model::PlatformPart;
+use crate::platform::model::Source;
+use crate::volumes;
 
 /// What a cluster or the platform should be, and what it is made of.
 pub struct Wanted {
@@ -58,9 +59,9 @@ pub struct Wanted {
     /// The versions, and how they are configured.
     pub stack: Stack,
     texts: Texts,
-    items: BTreeMap<String, String>,
-    images: BTreeMap<String, String>,
-    linkage: BTreeMap<String, Linkage>,
+    pub(crate) items: BTreeMap<String, String>,
+    pub(crate) images: BTreeMap<String, String>,
+    pub(crate) linkage: BTreeMap<String, Linkage>,
     peers: Vec<Peer>,
     /// The hosts of an earlier `cluster.yaml` that the operator has named.
     previous: Vec<Record>,
@@ -218,7 +219,7 @@ impl Wanted {
         Ok(wanted)
     }
 
-    fn of(spec: ClusterSpec, bundle: Bundle, stack: Stack) -> Self {
+    pub(crate) fn of(spec: ClusterSpec, bundle: Bundle, stack: Stack) -> Self {
         let items = bundle.items().iter();
         Self {
             items: items
@@ -390,7 +391,7 @@ impl Wanted {
         Ok(found)
     }
 
-    fn ask(&self, site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<Found> {
+    pub(crate) fn ask(&self, site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<Found> {
         ensure!(
             self.stack.release != GatehouseRelease::Unsupported,
             "the bundle's Gatehouse binaries are older than {PREVIOUS_VERSION}, and cannot be installed: use a bundle from this \
@@ -422,8 +423,8 @@ impl Wanted {
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(preflight::members::problems(view));
         problems.extend(match &view.part {
-            ViewPart::Cluster(cluster) => volumes::problems(view, cluster),
-            ViewPart::Platform(platform) => platform.run.problems.clone(),
+            ViewPart::Cluster(cluster) => volumes::phases::problems(view, cluster),
+            ViewPart::Platform(platform) => PlatformPart::of(&**platform).run.problems.clone(),
         });
         problems.extend(
             found

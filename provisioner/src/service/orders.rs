@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::ssh_config;
 use crate::host::site::all;
 use crate::operations::{CancelToken, Client, Executable, Transport as _};
-use crate::phases::platform::adoption::read_order_from;
+use crate::platform::phases::adoption::read_order_from;
 
 /// How many clusters are read at a time.
 const PARALLEL_CLUSTERS: usize = 8;

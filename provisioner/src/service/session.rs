@@ -11,7 +11,7 @@ use super::{Provisioner, Workspace};
 use crate::model::plan::Phase;
 use crate::operations::{self, Client, Environment, Error, Event, Proposal, RemovalGate};
 
-pub(super) struct Session<'a> {
+pub(crate) struct Session<'a> {
     client: Client,
     workspace: Workspace,
     cluster: &'a str,
@@ -21,7 +21,7 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn open(
+    pub(crate) fn open(
         provisioner: &Provisioner,
         target: &'a Target,
         context: &'a dyn Context,
@@ -50,7 +50,7 @@ impl<'a> Session<'a> {
     }
 
     /// As [`Session::run`]. An [`Error::Invalid`] is a rejection, whose message the tenant reads.
-    pub(super) fn run_for_tenant<T>(
+    pub(crate) fn run_for_tenant<T>(
         self,
         operation: impl FnOnce(&Environment<'_>) -> Result<T, Error>,
     ) -> Result<T, Failure> {
@@ -61,7 +61,7 @@ impl<'a> Session<'a> {
         result.map_err(|it| Failure::new(FailureKind::Rejected, it))
     }
 
-    pub(super) fn run<T>(
+    pub(crate) fn run<T>(
         self,
         operation: impl FnOnce(&Environment<'_>) -> Result<T, Error>,
     ) -> Result<T, Failure> {

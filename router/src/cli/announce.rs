@@ -44,7 +44,7 @@ pub(super) struct AnnounceArgs {
     /// Log format; auto is text on a terminal and JSON otherwise
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
-    /// Log filter in RUST_LOG syntax, for example info,router::announce=debug
+    /// Log filter in RUST_LOG syntax, for example info,registrar=debug
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
 }

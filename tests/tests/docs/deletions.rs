@@ -6,15 +6,17 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const DIRECTORIES: [&str; 8] = [
+const DIRECTORIES: [&str; 10] = [
     "crates/agent/src/storage",
     "crates/broker/src/replication",
     "crates/broker/src/storage",
     "crates/broker/src/tasks",
     "provisioner/src/backup",
     "provisioner/src/operations/restore",
-    "provisioner/src/phases/volumes",
+    "provisioner/src/platform/backup",
+    "provisioner/src/platform/backup.rs",
     "provisioner/src/service",
+    "provisioner/src/volumes",
 ];
 const DESTRUCTIVE: [&str; 9] = [
     "::remove_file",
@@ -44,10 +46,10 @@ const KNOWN: [(&str, usize, &str); 17] = [
     ("crates/broker/src/storage/mirror.rs", 6, "files in transit, and hard links"),
     ("crates/broker/src/storage/replicas.rs", 3, "files in transit, and a marker"),
     ("provisioner/src/backup/kept.rs", 2, "a file in transit, and the command after a decision"),
-    ("provisioner/src/backup/platform.rs", 1, "files in transit"),
     ("provisioner/src/backup/restic/snapshots.rs", 2, "the commands that take a decision"),
     ("provisioner/src/backup/take.rs", 2, "a snapshot in transit"),
-    ("provisioner/src/backup/volumes/index.rs", 1, "markers"),
+    ("provisioner/src/platform/backup.rs", 1, "files in transit"),
+    ("provisioner/src/volumes/backup/index.rs", 1, "markers"),
 ];
 
 #[test]

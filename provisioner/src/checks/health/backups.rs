@@ -179,7 +179,7 @@ fn judge(answers: &[(&str, Option<Ages>)], every: Duration, target: &Target) -> 
     }
 }
 
-pub(super) fn span(seconds: u64) -> String {
+pub(crate) fn span(seconds: u64) -> String {
     match seconds / 60 {
         minutes @ ..120 => format!("{minutes} min"),
         minutes => format!("{} h", minutes / 60),

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::router::{HTTPS, Router, bounded, read};
 use crate::host::edge::Edge;
 use crate::model::input::read_as;
-use crate::model::render::platform::{ROUTER_ADMIN, ROUTER_CA};
+use crate::platform::model::{ROUTER_ADMIN, ROUTER_CA};
 
 /// One line for each problem.
 pub(crate) fn problems(zone: &str) -> Vec<String> {

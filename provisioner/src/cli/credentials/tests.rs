@@ -14,7 +14,6 @@ use config::cluster::ClusterSpec;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::cli::kubeconfig;
 use crate::host::scripted;
 
 const CLUSTER: &str = "\
@@ -362,14 +361,14 @@ fn administrators_get_an_account_of_their_own_each_time() {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        args: kubeconfig::KubeconfigArgs,
+        args: KubeconfigArgs,
     }
     let (folder, mut api) = (tempfile::tempdir().unwrap(), Api::default());
     let cluster = ClusterSpec::parse(CLUSTER, Path::new("cluster.yaml")).unwrap();
     for name in ["one", "other"] {
         let file = folder.path().join(name);
         let line = Line::parse_from(["kubeconfig", "--output", file.to_str().unwrap()]);
-        api.serve(|environment| kubeconfig::run(&line.args, &cluster, environment))
+        api.serve(|environment| run_kubeconfig(&line.args, &cluster, environment))
             .unwrap();
     }
     assert_eq!(api.of("ServiceAccount").count(), 2);

@@ -58,7 +58,7 @@ pub(super) fn list(fleet: &Fleet) -> String {
 }
 
 /// One line for each part that the broker knows of.
-pub(in crate::cli) fn infrastructure(found: &Infrastructure) -> String {
+pub(crate) fn infrastructure(found: &Infrastructure) -> String {
     let mut text = String::new();
     if !found.brokers.is_empty() {
         let state = |it: &BrokerState| match (it.leader, it.in_sync) {

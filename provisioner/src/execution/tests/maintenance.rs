@@ -7,7 +7,8 @@ use super::replay::{Recording, ended};
 use super::step;
 use crate::model::plan::Action;
 use crate::model::plan::action::Maintenance;
-use crate::model::render::{etcd, platform};
+use crate::model::render::etcd;
+use crate::platform;
 
 const REBOOT: &str = "--no-block reboot";
 
@@ -26,7 +27,7 @@ fn no_fault_reboots_an_unpatched_or_serving_host_or_costs_the_quorum() {
     hosts.spec.maintenance.command = vec!["patch".to_owned()];
     let action = Action::Maintain(Maintenance {
         always_reboots: false,
-        units: vec![etcd::UNIT, platform::ROUTER_UNIT],
+        units: vec![etcd::UNIT, platform::model::ROUTER_UNIT],
     });
     let other_member = "https://192.0.2.2:2379";
     for run in hosts.with_each_fault(step("m1", action)) {

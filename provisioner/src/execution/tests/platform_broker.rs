@@ -7,7 +7,7 @@ use super::replay::{Fault, Recording, ended};
 use super::step;
 use crate::model::plan::Action;
 use crate::model::plan::action::PlatformChange;
-use crate::phases::platform::fleet_query;
+use crate::platform::phases::fleet_query;
 
 /// The report of a broker whose rollout is done, and whose follower m2 is in sync.
 fn finished_report() -> String {

@@ -8,10 +8,11 @@ use agent::protocol::Answer;
 
 use super::replay::{Recording, ended};
 use super::step;
-use crate::backup::platform::{self as archive, FORMAT, Header};
 use crate::model::plan::Action;
 use crate::model::plan::action::{PlatformBackup, PlatformChange};
-use crate::model::render::platform::Record;
+use crate::platform::backup as archive;
+use crate::platform::backup::{FORMAT, Header};
+use crate::platform::model::Record;
 
 #[test]
 fn no_fault_overwrites_a_running_broker_or_discards_the_snapshot_early() {

@@ -10,7 +10,7 @@ use super::replay::{Fault, Recording, ended};
 use super::{drain, step};
 use crate::model::plan::Action;
 use crate::model::plan::action::VolumeChange;
-use crate::model::plan::placement::{Origin, Transfer};
+use crate::volumes::model::placement::{Origin, Transfer};
 
 /// Later than any clock, so that the next copy has the next number.
 const OLD_COPY: u64 = 1 << 60;

@@ -6,8 +6,6 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use tar::{Archive, EntryType};
 
-use super::place::Held;
-
 /// Most bytes of headers that are read. An entry has 512 to 1,536 of them, and the tar crate keeps long names in memory.
 const MOST_HEADERS: u64 = 16 * 1024 * 1024;
 
@@ -95,4 +93,18 @@ impl Seek for Headers<'_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.file.seek(to)
     }
+}
+
+/// What is found under a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Held {
+    /// A file.
+    File {
+        /// Where it begins in the tar; 0 in a folder.
+        offset: u64,
+        /// Its size.
+        bytes: u64,
+    },
+    /// What no item can be, in words: `a link`.
+    Odd(&'static str),
 }

@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, Read};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use agent::sha256::Sum;
 use config::cluster::IngressController;
@@ -11,6 +11,7 @@ use daemon::files::Replacement;
 
 use super::layers;
 use super::manifest::{self, Item, MANIFEST};
+use super::releases::{CreateError, io_error};
 use super::releases::{Found, LeftOut, ORDINARY, Source};
 use crate::model::render::ingress::template;
 use crate::model::stack::ingress;
@@ -22,22 +23,6 @@ pub(crate) struct Created {
     pub items: Vec<Item>,
     /// Files of the releases that no host needs, and what else was passed over.
     pub left_out: Vec<LeftOut>,
-}
-
-/// Why no bundle was made. Then nothing was written, either.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CreateError {
-    /// The folder does not make a bundle; everything that is wrong with it.
-    #[error("{}", .0.join("\n"))]
-    Refused(Vec<String>),
-    /// The disk does not do it.
-    #[error("{}: {error}", path.display())]
-    Io {
-        /// Where.
-        path: PathBuf,
-        /// What it says.
-        error: io::Error,
-    },
 }
 
 /// Makes a bundle of a folder of releases: a tar if `output` ends in `.tar`, else a folder. The same releases give the
@@ -265,12 +250,5 @@ fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
-    }
-}
-
-pub(super) fn io_error(path: &Path, error: io::Error) -> CreateError {
-    CreateError::Io {
-        path: path.to_owned(),
-        error,
     }
 }

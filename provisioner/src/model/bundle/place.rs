@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::archive::Held;
 use super::archive::{self, Contents};
 
 /// Longest manifest, of a bundle or of an image: some thousand items.
@@ -25,20 +26,6 @@ pub(super) struct Place {
 enum Root {
     Folder(PathBuf),
     Tar(Arc<File>),
-}
-
-/// What is found under a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Held {
-    /// A file.
-    File {
-        /// Where it begins in the tar; 0 in a folder.
-        offset: u64,
-        /// Its size.
-        bytes: u64,
-    },
-    /// What no item can be, in words: `a link`.
-    Odd(&'static str),
 }
 
 impl Place {

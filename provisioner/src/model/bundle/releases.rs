@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use agent::sha256;
 
-use super::create::{CreateError, io_error};
 use super::manifest::Item;
 use super::{image, licence, place};
 
@@ -252,4 +251,27 @@ fn entries(folder: &Path) -> Result<Vec<(String, PathBuf)>, CreateError> {
         .into_iter()
         .map(|name| (name.clone(), folder.join(name)))
         .collect())
+}
+
+/// Why no bundle was made. Then nothing was written, either.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CreateError {
+    /// The folder does not make a bundle; everything that is wrong with it.
+    #[error("{}", .0.join("\n"))]
+    Refused(Vec<String>),
+    /// The disk does not do it.
+    #[error("{}: {error}", path.display())]
+    Io {
+        /// Where.
+        path: PathBuf,
+        /// What it says.
+        error: io::Error,
+    },
+}
+
+pub(super) fn io_error(path: &Path, error: io::Error) -> CreateError {
+    CreateError::Io {
+        path: path.to_owned(),
+        error,
+    }
 }

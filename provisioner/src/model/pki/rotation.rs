@@ -21,7 +21,6 @@ use super::encryption::{self, Key};
 use super::keyring::{
     Keyring, KeyringError, is_public_half, new_authority, new_service_account_key,
 };
-use crate::model::render::platform::CaStage;
 
 /// A step from the old to the new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,16 +31,6 @@ pub(crate) enum Step {
     Use,
     /// The old one is forgotten.
     Forget,
-}
-
-impl From<CaStage> for Step {
-    fn from(stage: CaStage) -> Self {
-        match stage {
-            CaStage::TrustNew => Self::Trust,
-            CaStage::SignWithNew => Self::Use,
-            CaStage::RemoveOld => Self::Forget,
-        }
-    }
 }
 
 /// What a list becomes. Whoever has gone further already stays there.

@@ -13,10 +13,10 @@ use config::platform::OffsiteBackups;
 use config::roles::Role;
 
 use super::Change;
-use super::placement::Transfer;
 use crate::model::render::Manifest;
 use crate::model::render::wireguard::Keys;
 use crate::model::stack::mutual_tls::{MutualTls, Stage};
+use crate::volumes::model::placement::Transfer;
 
 /// What is done in a step. Each phase executes its own.
 #[derive(Clone, Debug)]

@@ -119,8 +119,8 @@ pub(crate) const PACKAGES: [Package; 9] = [
         program: Some("openstack-inventory"),
         purpose: "the OpenStack provider",
         is_in_user_data: false,
-        need: |view, roles| match view.part.platform() {
-            Some(platform) if platform.source.spec.openstack.is_some() && roles.is_master => {
+        need: |view, roles| match view.part.edge() {
+            Some(platform) if platform.spec().openstack.is_some() && roles.is_master => {
                 Need::Install("broker")
             }
             _ => Need::None,
@@ -136,11 +136,7 @@ pub(crate) const PACKAGES: [Package; 9] = [
             if roles.has("registrar") && spec.registry.iter().all(|it| it.ca.is_none()) {
                 return Need::Install("registrar");
             }
-            let mut acme = view
-                .part
-                .platform()
-                .into_iter()
-                .flat_map(|it| &it.source.spec.acme);
+            let mut acme = view.part.edge().into_iter().flat_map(|it| &it.spec().acme);
             let uses_public_ca = roles.has("router") && acme.any(|it| it.value.ca.is_none());
             feature_if(uses_public_ca || roles.runs_pods && spec.image_pulls.ca.is_none())
         },

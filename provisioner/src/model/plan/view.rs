@@ -8,17 +8,14 @@ use agent::identity::Identity;
 use agent::isolation::Isolation;
 use agent::layout;
 use config::cluster::{ClusterSpec, Host};
-use config::guard::InboundMode;
 use config::roles::Role;
-use serde_json::Value;
 
+use super::ViewPart;
 use super::difference::Known;
-use super::{ClusterPart, ViewPart, isolation, reserved, ssh_sources};
-use crate::model::pki;
-use crate::model::render::{self, CgroupDriver, Context, Peer, SshServer, Texts};
+use crate::model::render::{self, Peer, Texts};
 use crate::model::stack::Stack;
 use crate::model::state::etcd::LocalMember;
-use crate::model::state::{ClusterState, Record, Seen, records};
+use crate::model::state::{ClusterState, Record, Seen};
 use crate::model::target::Target;
 
 /// What should be, beside what is.
@@ -61,78 +58,6 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Puts together what the hosts say.
-    #[must_use]
-    pub(crate) fn new(
-        spec: &'a ClusterSpec,
-        stack: &'a Stack,
-        images: &'a BTreeMap<String, String>,
-        facts: &'a BTreeMap<String, Facts>,
-        items: BTreeMap<String, String>,
-        now: i64,
-    ) -> Self {
-        let hosts: Vec<Seen<'a>> = spec
-            .hosts()
-            .filter_map(|(role, host)| {
-                let facts = facts.get(&host.name)?;
-                Some(Seen { role, host, facts })
-            })
-            .collect();
-        let shared = hosts
-            .iter()
-            .filter(|seen| seen.role.is_master())
-            .find_map(|seen| complete_keys(seen.facts))
-            .unwrap_or_default();
-        let cluster = ClusterState::parse(&hosts);
-        let leaving = records::leaving(spec, &cluster.records);
-        let moving = records::moving(spec, &cluster.records);
-        let mut peers = render::peers(spec);
-        peers.extend(leaving.iter().chain(&moving).map(Record::peer));
-        let is_upgrade = hosts.iter().any(|seen| {
-            ["kube-apiserver", "kubelet"].iter().any(|name| {
-                let wanted = items.get(*name).map(|it| FileFact::Link(layout::item(it)));
-                let found = seen.facts.files.get(&layout::program(name));
-                found
-                    .zip(wanted)
-                    .is_some_and(|(found, wanted)| *found != wanted)
-            })
-        });
-        let mut view = Self {
-            target: Target::Cluster,
-            spec,
-            stack,
-            images,
-            texts: Texts::default(),
-            hosts,
-            sick: Vec::new(),
-            isolation: Isolation::settled(InboundMode::Enforce, false),
-            cluster,
-            leaving,
-            moving,
-            inventory: Vec::new(),
-            identity: Identity::default(),
-            abandoned: BTreeSet::new(),
-            peers,
-            part: ClusterPart::new(spec).into(),
-            known: Known {
-                items,
-                shared,
-                now,
-                // Not those of the last day: an upgrade that is resumed has just issued them.
-                renew_before: is_upgrade.then_some(now - pki::DAY),
-            },
-        };
-        view.isolation = isolation::decide(&view);
-        view
-    }
-
-    /// Moves these hosts to [`View::sick`].
-    pub(crate) fn skip(&mut self, is_skipped: impl Fn(&str) -> bool) {
-        self.sick
-            .extend(self.hosts.extract_if(.., |it| is_skipped(&it.host.name)));
-        self.isolation = isolation::decide(self);
-    }
-
     /// All hosts that have reported, sick ones last.
     pub(crate) fn inspected(&self) -> impl Iterator<Item = &Seen<'a>> {
         self.hosts.iter().chain(&self.sick)
@@ -261,43 +186,6 @@ impl<'a> View<'a> {
             ..self.clone()
         })
     }
-
-    /// What [`render`] takes for a host.
-    #[must_use]
-    pub(crate) fn context<'b>(&'b self, seen: &Seen<'b>) -> Context<'b> {
-        Context {
-            spec: self.spec,
-            stack: self.stack,
-            images: self.images,
-            texts: &self.texts,
-            peers: &self.peers,
-            old_vxlan_port: old_vxlan_port(self),
-            platform: self.part.platform(),
-            isolation: self.isolation,
-            ssh: SshServer {
-                ports: &seen.facts.setup.ssh_ports,
-                clients: ssh_sources::clients(self, seen),
-                has_own_methods: seen.facts.setup.has_own_ssh_methods,
-            },
-            name_servers: &seen.facts.setup.name_servers,
-            role: seen.role,
-            host: seen.host,
-            cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),
-            reserved: reserved::size(self, seen),
-            kubelet_config: match seen.facts.files.get(render::kubelet::CONFIG) {
-                Some(FileFact::File { sha256, .. }) => Some(sha256),
-                _ => None,
-            },
-        }
-    }
-}
-
-/// The VXLAN port in etcd, if `cluster.yaml` names another. Guards keep it closed until flannel has left it.
-fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
-    let network: Value = serde_json::from_str(view.cluster.etcd.network.as_deref()?).ok()?;
-    let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
-    // A worker may have written this key before its role was restricted, and must not make guards close a privileged port.
-    (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)
 }
 
 /// Hashes of the key material that masters share, if this one has all of it.

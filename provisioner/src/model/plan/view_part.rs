@@ -1,20 +1,16 @@
 //! The inputs of a plan that only a cluster has, or only the platform.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use agent::storage::volume::{Inventory, Volume};
 use config::cluster::ClusterSpec;
 
-use super::FieldChange;
-use super::action::PlatformBackup;
-use crate::model::catalog::VolumeBackup;
-use crate::model::problem::Problem;
-use crate::model::render::platform::{AppliedFile, Platform};
+use crate::model::render::EdgeHosts;
 use crate::model::state::mutual_tls::Decision;
 use crate::model::state::registry::Held;
+use crate::volumes::model::catalog::VolumeBackup;
 
 /// The part of a [`View`](super::View) that depends on what the hosts run.
 ///
@@ -23,7 +19,7 @@ use crate::model::state::registry::Held;
 #[derive(Clone, Debug)]
 pub(crate) enum ViewPart {
     Cluster(Box<ClusterPart>),
-    Platform(Box<PlatformPart>),
+    Platform(Arc<dyn EdgeHosts>),
 }
 
 /// The inputs that only the plan of a Kubernetes cluster has.
@@ -50,44 +46,6 @@ pub(crate) struct ClusterPart {
     pub mutual_tls: Decision,
 }
 
-/// The inputs that only the plan of the platform's edge hosts has.
-#[derive(Clone, Debug)]
-pub(crate) struct PlatformPart {
-    pub platform: Platform,
-    pub run: PlatformRun,
-}
-
-/// What the operator and the running broker add to `platform.yaml` for one run.
-#[derive(Clone, Default)]
-pub(crate) struct PlatformRun {
-    /// The backup from which lost data is restored.
-    pub backup: Option<PlatformBackup>,
-    /// The backup's CAs, by path.
-    pub keys: BTreeMap<String, String>,
-    /// Clusters that need not admit a new router.
-    pub skip: Vec<String>,
-    /// The text that tells the hosts of this run before its first step.
-    pub marker: String,
-    /// When the backup was taken, in seconds since 1970.
-    pub backup_time: u64,
-    /// The IDs of the orders that count although only a retired key proves them; `None` if the operator has not decided.
-    pub trusted_orders: Option<Vec<String>>,
-    /// Leased hosts of the pool that are up, and reject the broker.
-    pub locked_out: BTreeSet<String>,
-    /// Clean hosts of the pool that were enrolled, but reject the broker.
-    pub reinstalled: Vec<String>,
-    /// The host whose broker runs the tasks.
-    pub leader: Option<String>,
-    /// The hosts that this run leaves out.
-    pub without: BTreeSet<String>,
-    /// The fields in which the file differs from the one that was applied last.
-    pub changes: Vec<FieldChange>,
-    /// The errors and warnings about those changes.
-    pub problems: Vec<Problem>,
-    /// The record's `fields` and `edits` once the file is applied.
-    pub applied: Option<AppliedFile>,
-}
-
 impl ViewPart {
     pub(crate) fn cluster(&self) -> Option<&ClusterPart> {
         match self {
@@ -103,10 +61,10 @@ impl ViewPart {
         }
     }
 
-    pub(crate) fn platform(&self) -> Option<&Platform> {
+    pub(crate) fn edge(&self) -> Option<&dyn EdgeHosts> {
         match self {
             Self::Cluster(_) => None,
-            Self::Platform(part) => Some(&part.platform),
+            Self::Platform(edge) => Some(&**edge),
         }
     }
 
@@ -135,25 +93,5 @@ impl ClusterPart {
 impl From<ClusterPart> for ViewPart {
     fn from(part: ClusterPart) -> Self {
         Self::Cluster(Box::new(part))
-    }
-}
-
-impl From<PlatformPart> for ViewPart {
-    fn from(part: PlatformPart) -> Self {
-        Self::Platform(Box::new(part))
-    }
-}
-
-impl From<Platform> for ViewPart {
-    fn from(platform: Platform) -> Self {
-        let run = PlatformRun::default();
-        PlatformPart { platform, run }.into()
-    }
-}
-
-/// The fields are left out, because they include private keys.
-impl fmt::Debug for PlatformRun {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PlatformRun").finish_non_exhaustive()
     }
 }

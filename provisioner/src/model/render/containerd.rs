@@ -57,7 +57,7 @@ fn config(context: &Context<'_>) -> String {
     let systemd = context.cgroup_driver == CgroupDriver::Systemd;
     let [runc, plugins, networks] = [
         layout::program("runc"),
-        flannel::plugins(),
+        super::pod_addresses::plugins(),
         flannel::CNI_FOLDER.to_owned(),
     ]
     .map(|path| quoted(&path));

@@ -102,7 +102,7 @@ pub fn access() -> Vec<Vec<String>> {
     .collect()
 }
 
-pub(super) fn certificates(host: &Host) -> Vec<Certificate> {
+pub(crate) fn certificates(host: &Host) -> Vec<Certificate> {
     // What etcd shows to its clients names the host and no user: it may do nothing there.
     let certificate = |stem| server(client(stem, Authority::Etcd, &host.name, None), host);
     vec![
@@ -112,7 +112,7 @@ pub(super) fn certificates(host: &Host) -> Vec<Certificate> {
     ]
 }
 
-pub(super) fn component(context: &Context<'_>) -> Component {
+pub(crate) fn component(context: &Context<'_>) -> Component {
     let host = context.host;
     let ca = authority(Authority::Etcd);
     let clients = format!("https://{}", at(host.address, ETCD_CLIENT));

@@ -291,10 +291,5 @@ fn script(is_encrypted: bool, has_pods: bool) -> String {
     )
 }
 
-/// Where CNI's plugins are.
-pub(super) fn plugins() -> String {
-    layout::program("cni")
-}
-
 /// The folder of CNI's configuration.
 pub(super) const CNI_FOLDER: &str = "/etc/cni/net.d";

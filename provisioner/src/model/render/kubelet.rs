@@ -59,7 +59,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             command
                 .flag("container-runtime", "docker")
                 .flag("network-plugin", "cni")
-                .flag("cni-bin-dir", flannel::plugins())
+                .flag("cni-bin-dir", super::pod_addresses::plugins())
                 .flag("cni-conf-dir", flannel::CNI_FOLDER)
                 .flag(
                     "pod-infra-container-image",

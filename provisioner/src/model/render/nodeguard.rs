@@ -12,7 +12,6 @@ use config::net::IpRange;
 use config::ports::{API_SERVER, CONTROLLERS, ETCD_CLIENT, FLANNEL_VXLAN, KUBELET, SCHEDULER};
 use serde_json::{Value, json};
 
-use super::platform::BROKER_PORT;
 use super::{Context, at, empty, item, live, registrar, unit, unit_file, wireguard, yaml};
 
 /// Its unit.
@@ -40,7 +39,7 @@ pub fn command(arguments: &[&str]) -> Vec<String> {
     line
 }
 
-pub(super) fn component(context: &Context<'_>) -> Component {
+pub(crate) fn component(context: &Context<'_>) -> Component {
     let (spec, host) = (context.spec, context.host);
     let mut config = json!({
         "cluster": spec.name,
@@ -186,8 +185,8 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
         })
     });
     // The other routers may reach the broker anyway. Listed, their connections are not tracked.
-    let broker =
-        is_edge(context).then(|| json!({"ports": [BROKER_PORT], "from": [context.host.address]}));
+    let broker = is_edge(context)
+        .then(|| json!({"ports": [config::ports::BROKER], "from": [context.host.address]}));
     let mut inbound = json!({"mode": mode});
     if !is_edge(context) {
         inbound["services"] = json!([spec.networks.services]);
@@ -197,7 +196,7 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
         .iter()
         .any(|peer| is_router_peer(context, &peer.name))
     {
-        inbound["router_ports"] = json!([ETCD_CLIENT, BROKER_PORT]);
+        inbound["router_ports"] = json!([ETCD_CLIENT, config::ports::BROKER]);
     }
     inbound["ssh"] = ssh;
     if default_sources.is_some() {

@@ -3,7 +3,7 @@
 use agent::component::{Component, File};
 use agent::layout;
 
-use super::{Context, empty, flannel, item, text};
+use super::{Context, empty, item, text};
 
 /// The plugin's `type` in a CNI configuration.
 pub(super) const PLUGIN: &str = "gatehouse-pod-addresses";
@@ -15,7 +15,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             item(context.stack.agent()),
             File {
                 mode: 0o755,
-                ..text(format!("{}/{PLUGIN}", flannel::plugins()), script)
+                ..text(format!("{}/{PLUGIN}", plugins()), script)
             },
         ],
         ..empty("pod-addresses")
@@ -25,4 +25,9 @@ pub(super) fn component(context: &Context<'_>) -> Component {
 /// The agent's command, for a shell.
 pub(super) fn command(context: &Context<'_>) -> String {
     format!("{} pod-addresses", layout::program(context.stack.agent()))
+}
+
+/// Where CNI's plugins are.
+pub(super) fn plugins() -> String {
+    layout::program("cni")
 }

@@ -26,7 +26,7 @@ pub struct SshServer<'a> {
     pub has_own_methods: bool,
 }
 
-pub(super) fn component(context: &Context<'_>) -> Option<Component> {
+pub(crate) fn component(context: &Context<'_>) -> Option<Component> {
     (context.stack.release.is_current() && !context.ssh.has_own_methods).then(|| Component {
         files: vec![text(SSHD_CONFIG, KEYS_ONLY)],
         commands: vec![["sh", "-c", RELOAD].map(str::to_owned).into()],

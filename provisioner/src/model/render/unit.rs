@@ -56,7 +56,7 @@ pub(super) fn active(unit: &str) -> Probe {
 }
 
 /// A unit that comes with one of our programs, which lies in the bundle's place here.
-pub(super) fn ours(unit: &str) -> String {
+pub(crate) fn ours(unit: &str) -> String {
     unit.replace("/usr/local/bin/", &layout::program(""))
 }
 

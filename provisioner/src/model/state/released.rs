@@ -6,7 +6,6 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::records::Records;
-use crate::model::render::platform;
 use crate::model::stack::mutual_tls::{MutualTls, Stage};
 
 /// Reads a file as today's type, and checks that writing it again would keep every field.
@@ -47,7 +46,7 @@ fn the_state_of_a_platform_is_read() {
         ("9c1b885/hosts/edge-1", 2, Some("edge-1")),
         ("23652c31/hosts/edge-2", 3, None),
     ] {
-        let record: platform::Record = read(&format!("{host}/platform.json"));
+        let record: crate::platform::model::Record = read(&format!("{host}/platform.json"));
         assert_eq!(record.broker.as_deref(), only_broker);
         assert_eq!(record.has_shared_broker, only_broker.is_none());
         assert!(record.passwords.contains_key("admin"));
@@ -64,6 +63,6 @@ fn the_state_of_a_platform_is_read() {
 
 #[test]
 fn the_state_of_a_platform_after_a_rotation_is_read() {
-    let record: platform::Record = read("073c4ee1/hosts/edge-1/platform.json");
+    let record: crate::platform::model::Record = read("073c4ee1/hosts/edge-1/platform.json");
     assert_eq!(record.secrets_serial, 1_799_415_380);
 }

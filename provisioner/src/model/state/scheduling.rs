@@ -66,7 +66,7 @@ fn accepts(pod: &Pod, name: &str, node: &Node) -> bool {
 }
 
 /// Whether a node matches one of these node selector terms, or there are none.
-pub(super) fn matches(terms: &[Value], name: &str, node: &Node) -> bool {
+pub(crate) fn matches(terms: &[Value], name: &str, node: &Node) -> bool {
     let holds = |requirement: &Value| {
         let value = match requirement["key"].as_str().unwrap_or_default() {
             "metadata.name" => Some(name),
@@ -85,13 +85,13 @@ pub(super) fn matches(terms: &[Value], name: &str, node: &Node) -> bool {
     terms.is_empty() || terms.iter().any(|it| requirements(it).all(holds))
 }
 
-pub(super) fn requirements(term: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn requirements(term: &Value) -> impl Iterator<Item = &Value> {
     list(&term["matchExpressions"])
         .iter()
         .chain(list(&term["matchFields"]))
 }
 
-pub(super) fn list(value: &Value) -> &[Value] {
+pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 

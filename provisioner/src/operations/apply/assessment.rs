@@ -10,8 +10,8 @@ use super::survey::RoundSurvey;
 use crate::execution::Setbacks;
 use crate::model::plan::{Plan, Step, View, ViewPart, isolation};
 use crate::model::problem::Problem;
-use crate::phases::volumes;
 use crate::planning::survey::{Assessment, sick_workers};
+use crate::volumes;
 
 /// The result of a round's assessment.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ fn blocked_outcome(view: &View<'_>, stage: &StageProgress, blockers: &[Problem])
     let ViewPart::Cluster(cluster) = &view.part else {
         return BlockedOutcome::Unchanged;
     };
-    let of_volumes = volumes::problems(view, cluster);
+    let of_volumes = volumes::phases::problems(view, cluster);
     let only_lacks_room = blockers.iter().all(|blocker| of_volumes.contains(blocker));
     let revokes_access = !view.abandoned.is_empty() || !isolation::removed_routers(view).is_empty();
     if only_lacks_room && !revokes_access {

@@ -15,8 +15,8 @@ use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::plan::{Plan, Step, View};
 use crate::model::target::Remedy;
-use crate::operations::platform;
 use crate::planning::planner;
+use crate::platform;
 
 impl Reconciler<'_> {
     /// Carries out a decision. Returns `Break` if the stage is complete.
@@ -67,7 +67,7 @@ impl Reconciler<'_> {
             journal.finish()?;
         }
         write_inventory(self.site.environment, view)?;
-        platform::run_marker::remove(&self.site, view)?;
+        platform::operations::run_marker::remove(&self.site, view)?;
         for step in deferred {
             stage.setbacks.get_or_insert_default().deferred(step);
         }
@@ -101,7 +101,7 @@ impl Reconciler<'_> {
             approval => approval.map(|()| (plan, view.hosts_to_reset()))?,
         };
         wanted.save_backup_key(view, environment)?;
-        platform::run_marker::write(site, view)?;
+        platform::operations::run_marker::write(site, view)?;
         options.platform.announce(site, view, &plan);
         write_inventory(environment, view)?;
         site.add(&leaving)

@@ -6,7 +6,7 @@ use agent::protocol::{NewFile, Request, Source};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::data::free_bytes;
-use super::membership::wait_for_member;
+use super::wait_for_member;
 use crate::host::site::Site;
 use crate::model::plan::View;
 use crate::model::render::etcd::STATE;

@@ -8,9 +8,10 @@ use anyhow::{Context as _, Result, bail};
 use config::roles::Role;
 
 use super::{ACCOUNTS, Change, data, recovery};
+use super::{READ, wait_for_member};
 use crate::backup::kept;
 use crate::host::site::{KeyStore, Site};
-use crate::model::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
+use crate::model::render::etcd::{UNIT, access, etcdctl_at, peer_url};
 use crate::model::render::flannel;
 use crate::model::state::etcd::{ACCOUNTS_KEY, Member, Report};
 use crate::model::target::Remedy;
@@ -20,9 +21,6 @@ use crate::phases::removal;
 const PROMOTION: Duration = Duration::from_secs(120);
 /// How long members may take until they have been connected for long enough.
 const SETTLING: Duration = Duration::from_secs(60);
-/// Succeeds on a member that is part of a quorum. Unlike `endpoint health`, it also does under the NOSPACE alarm.
-const READ: [&str; 2] = ["get", "health"];
-
 /// Does what [`plan`](super::plan) found.
 ///
 /// # Errors
@@ -69,11 +67,6 @@ pub(crate) fn run(site: &Site<'_>, keys: &KeyStore, host: &str, change: &Change)
 fn write_first_start(site: &Site<'_>, host: &str, initial: &str, state: &str) -> Result<()> {
     let text = format!("ETCD_INITIAL_CLUSTER={initial}\nETCD_INITIAL_CLUSTER_STATE={state}\n");
     data::write_member_file(site, host, &text)
-}
-
-/// Waits until a host's member serves reads.
-pub(super) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
-    site.wait(host, "an etcd quorum", etcdctl(&READ), 60)
 }
 
 /// Another master whose etcd answers, and the list it gives.

@@ -239,5 +239,5 @@ pub(crate) fn rebuild(site: &Site<'_>, host: &str) -> Result<()> {
     let copy = data::new_aside_path();
     let line = ["sh", "-c", SCRIPT, UNIT, DATA, &copy, MEMBER, SEALED];
     site.run_for(host, &line, "", REBUILD_SECONDS)?;
-    super::membership::wait_for_member(site, host)
+    super::wait_for_member(site, host)
 }

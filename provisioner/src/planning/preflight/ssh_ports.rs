@@ -16,9 +16,8 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         problems.extend(passwords(seen));
         let platform = view.context(seen).platform;
         for &port in &seen.facts.setup.ssh_ports {
-            problems.extend(
-                platform.and_then(|platform| published(&platform.source.spec, seen.host, port)),
-            );
+            problems
+                .extend(platform.and_then(|platform| published(platform.spec(), seen.host, port)));
             problems.extend(exposed(&view.spec.firewall, seen, port));
         }
     }

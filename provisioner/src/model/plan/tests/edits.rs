@@ -12,8 +12,8 @@ use proptest::test_runner::Config;
 use super::world::{MoveProgress, World, spec};
 use super::{MOST_ROUNDS, converge, told};
 use crate::model::plan::{Action, Plan, Step};
-use crate::phases::volumes;
 use crate::planning::planner;
+use crate::volumes;
 
 /// What happens before a run of `apply`. A number selects among the hosts of the file.
 #[derive(Clone, Copy, Debug)]
@@ -173,7 +173,7 @@ impl EditedCluster {
     fn plan(&mut self) -> Plan {
         for _ in 0..MOST_ROUNDS {
             let plan = self.world.look(&self.file, |view| {
-                let problems = volumes::problems(view, view.part.cluster().unwrap());
+                let problems = volumes::phases::problems(view, view.part.cluster().unwrap());
                 problems
                     .iter()
                     .all(|problem| !problem.fatal)

@@ -13,11 +13,11 @@ use agent::storage::volume::{HELD, Image, Inventory, Volume};
 use serde_json::json;
 
 use super::{World, ended, ensure};
-use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
 use crate::model::plan::action::VolumeChange;
-use crate::model::plan::placement::{Origin, Transfer};
 use crate::model::plan::{Action, ClusterPart, Step};
 use crate::model::state::INVENTORY;
+use crate::volumes::model::catalog::{Catalog, Entry, Source, VolumeBackup};
+use crate::volumes::model::placement::{Origin, Transfer};
 
 /// The room on each worker. It is small, so that some removals do not fit.
 const DISK_BYTES: u64 = 5 << 30;
@@ -33,7 +33,7 @@ pub(crate) struct SimulatedStorage {
     destroyed: BTreeSet<String>,
 }
 
-/// How far a step that moves volumes gets, in the order of [`transfer`](crate::phases::volumes::transfer).
+/// How far a step that moves volumes gets, in the order of [`transfer`](crate::volumes::phases::transfer).
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub(crate) enum MoveProgress {
     /// The targets have staged copies.

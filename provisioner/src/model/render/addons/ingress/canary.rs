@@ -6,13 +6,14 @@
 use config::cluster::IngressController;
 use serde_json::{Value, json};
 
-use super::{CLASS, LABEL, NAMESPACE, f5};
+use super::{CLASS, LABEL, NAMESPACE};
 use crate::model::render::manifest::{SERVICE, object};
 use crate::model::stack::{self, Stack};
 
 /// No router forwards this host, and it is none of the tenant's.
 pub(crate) const HOST: &str = "gatehouse-canary.invalid";
-pub(crate) const PATH: &str = f5::READY_PATH;
+/// The controller's readiness endpoint.
+pub(crate) const PATH: &str = "/nginx-ready";
 const NAME: &str = "canary";
 
 pub(crate) fn is_wanted(stack: &Stack) -> bool {
@@ -20,9 +21,10 @@ pub(crate) fn is_wanted(stack: &Stack) -> bool {
     version.is_none_or(|it| it >= stack::at(5, 6, 0))
 }
 
-pub(super) fn objects() -> [Value; 2] {
-    let service = json!({"spec": {"selector": {LABEL: f5::NAME}, "ports": [{"port": f5::READY}]}});
-    let backend = json!({"service": {"name": NAME, "port": {"number": f5::READY}}});
+/// `port` is that of the readiness endpoint of the controller's pods.
+pub(super) fn objects(controller: &str, port: u16) -> [Value; 2] {
+    let service = json!({"spec": {"selector": {LABEL: controller}, "ports": [{"port": port}]}});
+    let backend = json!({"service": {"name": NAME, "port": {"number": port}}});
     let paths = [json!({"path": PATH, "pathType": "Exact", "backend": backend})];
     let rules = [json!({"host": HOST, "http": {"paths": paths}})];
     let spec = json!({"spec": {"ingressClassName": CLASS, "rules": rules}});

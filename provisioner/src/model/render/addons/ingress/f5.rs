@@ -27,8 +27,7 @@ pub(super) const TRUSTED: &str = "set-real-ip-from";
 /// Servers of Ingress objects listen there, whatever its flags say of the default one.
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
-pub(super) const READY: u16 = 8081;
-pub(super) const READY_PATH: &str = "/nginx-ready";
+const READY: u16 = 8081;
 
 pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
     let roles = [everywhere(), at_home()];
@@ -38,7 +37,7 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     let empty = json!({"data": {template::FILE: ""}});
     objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
     if super::canary::is_wanted(stack) {
-        objects.extend(super::canary::objects());
+        objects.extend(super::canary::objects(NAME, READY));
     }
     let mut set = daemon_set(
         NAME,
@@ -214,7 +213,7 @@ fn container(stack: &Stack, image: &str) -> Value {
         // Until every worker's kube-proxy has heard that it goes.
         "lifecycle": {"preStop": {"exec": {"command": ["/bin/sleep", "5"]}}},
         "readinessProbe": {
-            "httpGet": {"path": READY_PATH, "port": READY},
+            "httpGet": {"path": super::canary::PATH, "port": READY},
             "periodSeconds": 1,
         },
         "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
