@@ -127,6 +127,7 @@ impl Driver for Simulated {
             .unwrap_or_default()
             .to_string_lossy();
         Ok(ReleaseFeatures {
+            is_installable: true,
             verifies_tokens: name.contains("with-tokens"),
             has_gateway: !name.contains("without-gateway"),
         })

@@ -488,9 +488,6 @@ impl Drop for Cluster {
     }
 }
 
-/// How long etcd waits for a leader's heartbeat before it elects another: its default.
-pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-
 fn name(index: usize) -> String {
     format!("m{index}")
 }

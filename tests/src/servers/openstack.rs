@@ -7,6 +7,7 @@ mod guests;
 mod message;
 mod provider;
 mod proxy;
+mod scripted;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ pub use self::guests::Guests;
 pub use self::message::Message;
 pub use self::provider::{Call, Provider, Sdk};
 pub use self::proxy::{Fault, Proxy};
+pub use self::scripted::ScriptedCloud;
 use crate::folder::Folder;
 use crate::hosts::namespace::Namespace;
 use crate::process::Process;

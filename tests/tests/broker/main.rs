@@ -11,6 +11,7 @@ mod kills;
 mod lifecycle;
 mod login;
 mod maintenance;
+mod openstack;
 mod platform;
 mod pool;
 mod pressure;

@@ -256,11 +256,18 @@ mod tests {
     fn a_thousand_users_keep_their_tokens_fresh_for_a_day() {
         let mut shares = ApiShares::default();
         let start = Instant::now();
-        for number in 0..144_000 {
-            shares
-                .admit_change(demand("a"), start + Duration::from_millis(number * 600))
-                .unwrap();
+        let users: Vec<_> = (0..1000).map(|it| format!("user-{it}")).collect();
+        for (number, user) in (0..144_000).zip(users.iter().cycle()) {
+            let now = start + Duration::from_millis(number * 600);
+            let refresh = Demand {
+                user: Some(user),
+                ..demand("a")
+            };
+            shares.admit(refresh, now).unwrap();
+            shares.admit_change(refresh, now).unwrap();
+            shares.finish(refresh, now);
         }
+        assert_eq!((shares.users.len(), shares.in_flight), (1000, 0));
     }
 
     #[test]

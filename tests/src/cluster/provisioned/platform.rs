@@ -406,7 +406,11 @@ impl Drop for Platform {
         if self.edge().next().is_none() {
             return;
         }
-        if std::thread::panicking() || self.has_broker_crashed() {
+        if std::thread::panicking()
+            || self
+                .has_broker_crashed()
+                .expect("the broker's journal is readable")
+        {
             let log = self.broker_log();
             let lines = Vec::from_iter(log.lines());
             let end = &lines[lines.len().saturating_sub(300)..];

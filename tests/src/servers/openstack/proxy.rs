@@ -147,18 +147,25 @@ impl Shared {
         let mut response = request.send_to(api)?;
         let own = format!("http://{}/", self.address);
         response.body = response.body.replace("http://127.0.0.1:", &own);
-        let mut bytes = response.into_bytes();
-        match fault {
-            Fault::LoseResponse => bytes.clear(),
-            Fault::TimeOut => bytes = refusal(504),
-            Fault::CutResponse => bytes.truncate(bytes.len() - 4),
-            _ => {}
-        }
-        Ok(client.write_all(&bytes)?)
+        Ok(client.write_all(&fault.spoil(response))?)
     }
 }
 
-fn refusal(status: u16) -> Vec<u8> {
+impl Fault {
+    /// What the client gets of the service's response.
+    pub(super) fn spoil(self, response: Message) -> Vec<u8> {
+        let mut bytes = response.into_bytes();
+        match self {
+            Self::LoseResponse => bytes.clear(),
+            Self::TimeOut => bytes = refusal(504),
+            Self::CutResponse => bytes.truncate(bytes.len() - 4),
+            _ => {}
+        }
+        bytes
+    }
+}
+
+pub(super) fn refusal(status: u16) -> Vec<u8> {
     let line = format!("HTTP/1.1 {status} Refused");
     let mut response = Message::new(line, "<h1>Refused</h1>".to_owned());
     response.set_header("content-type", "text/html");

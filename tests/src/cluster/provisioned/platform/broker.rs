@@ -52,30 +52,30 @@ impl Platform {
     }
 
     /// Returns whether systemd has had to restart the broker. A scenario's own kills and restarts do not count.
-    pub(super) fn has_broker_crashed(&self) -> bool {
-        self.automatic_restarts() > self.expected_restarts
+    pub(super) fn has_broker_crashed(&self) -> Result<bool> {
+        Ok(self.automatic_restarts()? > self.expected_restarts)
     }
 
     /// Runs a step during which the broker cannot start, so that systemd retries it. Those restarts are not crashes.
     ///
     /// # Errors
-    /// If the step fails.
+    /// If the step fails, or the journal cannot be read.
     pub fn while_broker_cannot_start(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
-        let before = self.automatic_restarts();
+        let before = self.automatic_restarts()?;
         step(self)?;
-        self.expected_restarts += self.automatic_restarts().saturating_sub(before);
+        self.expected_restarts += self.automatic_restarts()?.saturating_sub(before);
         Ok(())
     }
 
-    fn automatic_restarts(&self) -> usize {
+    fn automatic_restarts(&self) -> Result<usize> {
         // The unit's `NRestarts` would forget a crash at the next deliberate restart.
         let entries = self.on_edge(&format!(
             "journalctl --quiet UNIT={UNIT} MESSAGE_ID={RESTART_SCHEDULED}"
         ));
-        entries.map_or(0, |entries| entries.lines().count())
+        Ok(entries?.lines().count())
     }
 
     /// Returns what all runs of the broker have logged.
