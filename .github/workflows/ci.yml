@@ -100,6 +100,8 @@ jobs:
       - *trust
       - *micromamba
       - run: ./x test long ${{ matrix.scenario }}
+        env:
+          GATEHOUSE_FIRST_SEED: ${{ github.run_number }}0000
 
   official-bundle:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

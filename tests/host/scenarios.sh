@@ -24,6 +24,7 @@ scenario_needs() {
                 cluster) echo "$CLUSTER" ;;
                 playground) echo "$CLUSTER $PLAYGROUND" ;;
                 wireguard) echo "$WIREGUARD" ;;
+                scheduled) ;;
                 *) echo "$need" ;;
             esac
         done
@@ -32,9 +33,9 @@ scenario_needs() {
 
 results_file() { git rev-parse --git-path scenario-results 2>/dev/null || echo /dev/null; }
 
-# Prints `NAME SECONDS COMMIT OUTCOME` for each scenario: the duration and the commit of its last pass, and the outcome of its last run.
+# Prints `NAME SECONDS COMMIT OUTCOME` for each scenario that a release needs: the duration and the commit of its last pass, and the outcome of its last run.
 scenario_results() {
-    scenario_rows | awk -v file="$(results_file)" '
+    scenario_rows | grep -v ' scheduled$' | awk -v file="$(results_file)" '
         BEGIN {
             while ((getline <file) > 0) {
                 outcome[$1] = $4

@@ -29,6 +29,7 @@ pub mod process;
 pub mod program;
 pub mod released;
 pub mod results;
+pub mod seeds;
 pub mod servers;
 #[allow(unsafe_code)]
 mod spawn;

@@ -145,7 +145,7 @@ fn a_contradictory_or_invalid_selection_is_rejected() {
     }
 }
 
-/// A git repository that has `./x` and a table of six scenarios.
+/// A git repository that has `./x` and a table of six scenarios, and a scheduled one that no release needs.
 struct ScenarioRepository(Folder);
 
 impl ScenarioRepository {
@@ -154,6 +154,7 @@ impl ScenarioRepository {
         repository.run(
             r#"mkdir -p tests/tests/long; cp "$0/x" .; cp -r "$0/tests/host" tests
             printf '%s - edge\n' late day::full early never day::short lost >$SCENARIOS
+            echo 'search - edge scheduled' >>$SCENARIOS
             git init -q; git config user.name test; git config user.email test@example.org
             echo 'lost 600 passed' | record_outcomes 0123456789ab"#,
         );

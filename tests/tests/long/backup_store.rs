@@ -12,7 +12,7 @@ use self::relay::{BUCKET, FaultyRelay};
 
 #[test]
 fn no_restore_point_is_lost_in_1000_seeds() {
-    let counts = simulation::run(0..1000).unwrap();
+    let counts = simulation::run(harness::seeds::shifted(0..1000)).unwrap();
     println!("{counts:#?}");
     assert!(counts["point beyond the quota"] > 0 && counts["new repository"] > 0);
 }

@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use harness::seeds::shifted;
+
 fn run(seeds: Range<u64>) {
-    let counts = ::broker::simulation::run(seeds).unwrap_or_else(|it| panic!("{it}"));
+    let counts = ::broker::simulation::run(shifted(seeds)).unwrap_or_else(|it| panic!("{it}"));
     println!("{counts:#?}");
     assert!(counts["circuit breaker"] > 0 && counts["refused loss"] > 0);
     assert!(counts["kept host released"] > 0);
@@ -20,8 +22,8 @@ fn the_next_5000_seeds_keep_the_rules() {
 }
 
 fn run_replication(seeds: Range<u64>) {
-    let counts =
-        ::broker::simulation::replication::run(seeds).unwrap_or_else(|history| panic!("{history}"));
+    let counts = ::broker::simulation::replication::run(shifted(seeds))
+        .unwrap_or_else(|history| panic!("{history}"));
     println!("{counts:#?}");
     assert!(counts["reply of a former leader"] > 0 && counts["promotion"] > 0);
 }

@@ -31,7 +31,7 @@ fn no_seeded_run_leaks_an_object_or_touches_a_foreign_one() {
     let cloud = OpenStack::start(&Namespace::new().unwrap()).unwrap();
     let (seeds, lanes) = match std::env::var("GATEHOUSE_SEED").map(|it| it.parse().unwrap()) {
         Ok(seed) => (seed..seed + 1, 1),
-        Err(_) => (0..RUNS, LANES),
+        Err(_) => (harness::seeds::shifted(0..RUNS), LANES),
     };
     let (next, has_failed) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
     let lane = |number: usize| {
