@@ -86,7 +86,7 @@ Tests and checks:
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
                   disks fail. Uses release builds; three drills boot Debian's kernels in QEMU. A full run takes over
-                  two hours on an idle machine and writes docs/results/provisioner.md and target/results/report.md.
+                  two hours on an idle machine; the drill kubeadm writes docs/results/provisioner.md.
                   Needs root and x86.
 
   test osb FILE   Check the broker with schemathesis against FILE, the openapi.yaml of the Open Service Broker API 2.17
@@ -112,7 +112,8 @@ Builds and downloads:
   package         Build Debian packages of the router, node guard, provisioner and client in target/packages/release,
                   with units, users, man pages and shell completions. DEBFULLNAME and DEBEMAIL set the maintainer.
 
-  release         Tag the commit with its version. Refuses unless every long scenario has passed on the same product sources.
+  release         Tag the commit with its version. Refuses unless every long scenario, except the scheduled searches with new
+                  seeds, has passed on the same product sources.
 
   docs            Build the manual as a site with search in target/site, with mdBook. Links to source code lead to
                   GATEHOUSE_SOURCE_URL, by default to this checkout.
@@ -130,7 +131,7 @@ Builds and downloads:
                   (for Docker) and CoreDNS from conda-forge (x86 only); etcd and container runtimes from Debian. Other
                   commands do this on first use.
 
-Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME --help):
+Benchmarks (they need an idle machine; see ./x bench NAME --help):
 
   bench router    Compare the guarded router with current NGINX and HAProxy (Debian testing), Caddy and pingora-proxy: CPU time, system
                   calls, latency, load times and memory. Needs root; about 25 minutes. Writes docs/results/router.md.
@@ -149,10 +150,6 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   time to change a policy, and the cost of the idle daemon. Needs root; about 10 minutes. Writes
                   docs/results/nodeguard-cost.md.
 
-  bench encryption
-                  Measure the cost of mutual TLS from router to ingress against plain text. Needs root; about a minute.
-                  Writes docs/results/encryption.md.
-
   bench broker [ROUNDS]
                   Time an order, up to the first kubectl, against `provisioner apply` of the same cluster. Needs root;
                   about a minute for each round (default: 5). Prints the figures of docs/results/broker.md.
@@ -167,14 +164,6 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
 
   bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation and of a tenant's
                   list, time of a health sweep, and memory. About 2 minutes. Prints the first tables of docs/results/broker.md.
-
-  results nodeguard
-                  Run the isolation matrix, mutation, flood and boot tests, and write target/results/report.md.
-                  About 4 minutes after the build.
-
-  results registry-drills
-                  Run the edge failure drills (etcd, router, registrar and host failures, 1,000 registrars, a stolen
-                  credential, session tickets), and write target/results/report.md. About 8 minutes after the build.
 
 Environment:
 
@@ -502,12 +491,11 @@ bench() {
         control) shift; bench_in_namespaces control "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS util-linux:taskset" "$@" ;;
         path) shift; bench_in_namespaces path "$NEEDS_EDGE $NEEDS_UNPACKING_PEERS $NEEDS_GUARD" "$@" ;;
         nodeguard) shift; bench_in_namespaces nodeguard "$NEEDS_FIREWALLS" "$@" ;;
-        encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
         policies) bench_policies ;;
         volumes) shift; bench_volumes "$@" ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, visitor, path, control, nodeguard, encryption, policies, volumes, broker or fleet" ;;
+        *) wrong "bench: choose router, visitor, path, control, nodeguard, policies, volumes, broker or fleet" ;;
     esac
 }
 
@@ -612,7 +600,6 @@ main() {
         release) release ;;
         docs) site "$@" ;;
         bpf) bpf "$@" ;;
-        results) results "$@" ;;
         hot-code) hot_code ;;
         host-root) only_download hosts ;;
         kubernetes) only_download parts kubernetes kubernetes-previous kubernetes-docker ;;

@@ -80,7 +80,7 @@ subject() {
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge etcd hosts parts kubernetes' crates='deletion sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
-        broker) needs='edge etcd glewlwyd sshd' crates='tenant-api broker kubeconfig client' binaries='provisioner provisioner-agent gatehouse' ;;
+        broker) needs='edge etcd glewlwyd sshd python3-openstacksdk:/usr/bin/openstack-inventory' crates='tenant-api broker kubeconfig client' binaries='provisioner provisioner-agent gatehouse' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner provisioner-agent gatehouse' ;;
@@ -186,17 +186,15 @@ drills_tier() {
             debian_kernel) all="$all qemu-bookworm postgres $WIREGUARD" ;;
             tutorial_in_qemu) all="$all qemu-trixie $PLAYGROUND" ;;
             libvirt) all="$all libvirt pebble:pebble" ;;
-            kubeadm) all="$all kubernetes-docker" ;;
             upgrade | mishaps) all="$all kubernetes-previous" ;;
         esac
     done
-    prepare "rustfmt nextest $all" --bins --examples --test long --test drills
+    prepare "rustfmt nextest $all" --bins --examples --test drills
     # Their times are those of what people get.
     use_release_build
-    [ "$names" = "$known" ] || { run_tests "$(modules drills $names)" --no-fail-fast --test drills; return; }
     collect_results
-    run_tests "$(modules long cluster::changes) + $(modules drills $names)" --no-fail-fast --test long --test drills
-    stage page provisioner_page
+    run_tests "$(modules drills $names)" --no-fail-fast --test drills
+    [ ! -e "$found/kubeadm.md" ] || stage page provisioner_page
 }
 
 use_release_build() {

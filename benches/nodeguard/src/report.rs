@@ -39,11 +39,7 @@ pub(crate) fn tables(record: &Record) -> String {
     if record.windows.is_empty() {
         return text;
     }
-    render(
-        text,
-        record,
-        &[write_dropped_datagrams, write_summary, write_details],
-    )
+    render(text, record, &[write_summary, write_details])
 }
 
 /// nodeguard's time as a multiple of the fastest alternative's.
@@ -167,26 +163,6 @@ like the round trips, and includes both ends. There is one visitor, so the looku
             maybe(of(|it| it.with_us), 1),
             maybe(of(|it| it.ratio), 2),
         )?;
-    }
-    writeln!(text)
-}
-
-fn write_dropped_datagrams(text: &mut String, record: &Record) -> fmt::Result {
-    writeln!(text, "## Dropped UDP packets
-
-CPU time of a datagram from an untrusted source to an unlisted port, as a multiple of its time with plain nftables.
-
-| Packet | Node | Ratio |
-|---|---|---|")?;
-    let summaries = CellSummary::of(record);
-    let unlisted = summaries
-        .iter()
-        .filter(|it| it.cell.scenario == Scenario::DropUnlisted);
-    for summary in unlisted {
-        let ratio = summary
-            .line(Contender::NftConntrack)
-            .and_then(|it| it.ratio);
-        writeln!(text, "| {} | {} |", case(summary), maybe(ratio, 2))?;
     }
     writeln!(text)
 }

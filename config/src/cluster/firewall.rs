@@ -136,7 +136,7 @@ declare_mapping! {
         /// cluster: its `brokers` or else its routers, and the addresses from which it has been managed. Default for the platform: any.
         pub ssh_from: Option<Vec<IpRange>> = optional(list(ip_range()).of_length(1..=MAX_RANGES)),
         /// Ports and protocols to open on every host, such as NodePorts, hostPorts, exporters and ping.
-        // Node guards up to 0.2 take 64, and the registrar's metrics need one.
+        // The registrar's metrics need one more.
         pub expose: Vec<Expose> = defaulted(list(mapping()).of_length(0..=63), json!([])),
         /// Further devices that default deny does not apply to, such as `br-*` of Docker Compose or `virbr0`.
         pub internal_devices: Vec<DevicePattern> = defaulted(list(device_pattern()).of_length(0..=60), json!([])),

@@ -273,7 +273,7 @@ impl Solver for Attempt<'_> {
             }
         };
         self.context.edit(self.claim.wanted, store).await?;
-        // Older routers look for it only in the lock.
+        // Routers also answer the challenge of each lock.
         self.claim.lock.challenge = Some(challenge);
         self.ledger
             .update_order(self.lock, &self.claim.lock)

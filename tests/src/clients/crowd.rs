@@ -12,7 +12,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result};
-use serde_json::{Value, json};
 
 use crate::clients::http1::{Connection, Response, TlsClient};
 use crate::hosts::namespace::Namespace;
@@ -159,60 +158,6 @@ impl Count {
                 .sum()
         })
     }
-
-    /// For a table of results.
-    #[must_use]
-    pub fn row(&self, name: (&str, &str)) -> Value {
-        let mut row = json!({
-            "requests": self.requests(),
-            "failed GETs": self.failed_gets.len(),
-            "failed POSTs": self.failed_posts.len(),
-            "truncated responses": self.broken.len(),
-            "retries": self.retries,
-            "longest gap, ms": milliseconds(self.gap),
-            "slowest response, ms": milliseconds(self.slowest),
-        });
-        row[name.0] = name.1.into();
-        row
-    }
-
-    /// Titles of [`Count::row`], after the name's.
-    pub const HEAD: [&'static str; 7] = [
-        "requests",
-        "failed GETs",
-        "failed POSTs",
-        "truncated responses",
-        "retries",
-        "longest gap, ms",
-        "slowest response, ms",
-    ];
-
-    /// The columns of a table of counts: what a row is about, the counts, and `more` behind them.
-    ///
-    /// # Panics
-    /// When it is compiled, if `N` is not the number of all columns.
-    #[must_use]
-    pub const fn head<const N: usize>(
-        about: &'static str,
-        more: &[&'static str],
-    ) -> [&'static str; N] {
-        assert!(N == 1 + Self::HEAD.len() + more.len());
-        let mut head = [about; N];
-        let mut at = 1;
-        while at < N {
-            head[at] = if at <= Self::HEAD.len() {
-                Self::HEAD[at - 1]
-            } else {
-                more[at - 1 - Self::HEAD.len()]
-            };
-            at += 1;
-        }
-        head
-    }
-}
-
-fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Clients {

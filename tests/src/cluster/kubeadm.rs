@@ -29,9 +29,6 @@ const CONTAINERD: &str = r#"version = 2
 "#;
 const CONTAINERD_UNIT: &str = "[Service]\nType=notify\nExecStart=/usr/local/bin/containerd\nDelegate=yes\nKillMode=process\n\
      [Install]\nWantedBy=multi-user.target\n";
-const DOCKER: &str = r#"{"bridge": "none", "iptables": false}"#;
-const DOCKER_UNIT: &str = "[Service]\nType=notify\nExecStart=/usr/local/bin/dockerd\nDelegate=yes\nKillMode=process\n\
-     [Install]\nWantedBy=multi-user.target\n";
 const KUBELET_UNIT: &str = "[Service]\nEnvironmentFile=-/var/lib/kubelet/kubeadm-flags.env\n\
      ExecStart=/usr/local/bin/kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf \
      --kubeconfig=/etc/kubernetes/kubelet.conf --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS\n\
@@ -41,45 +38,10 @@ const EVERYWHERE: [&str; 2] = ["pause", "kube-proxy"];
 /// What kube-proxy writes its rules with.
 const NFT: &str = "/usr/sbin/nft";
 
-/// What both tools run a version of Kubernetes with.
-#[derive(Clone, Copy, Debug)]
-pub struct Stack {
-    /// The container runtime that both take by default.
-    pub runtime: &'static str,
-    /// The mode of kube-proxy.
-    pub proxy: &'static str,
-    /// The version of kubeadm's configuration.
-    api: &'static str,
-    /// Programs beside containerd's.
-    programs: &'static [&'static str],
-}
-
-impl Stack {
-    fn of(version: &str) -> Result<Self> {
-        match parts::minor(version)? {
-            20 | 21 => Ok(Self {
-                runtime: "docker",
-                proxy: "iptables",
-                api: "kubeadm.k8s.io/v1beta2",
-                programs: &["dockerd", "docker", "docker-proxy"],
-            }),
-            31.. => Ok(Self {
-                runtime: "containerd",
-                proxy: "nftables",
-                api: "kubeadm.k8s.io/v1beta4",
-                programs: &[],
-            }),
-            minor => bail!("there is no configuration for kubeadm 1.{minor}"),
-        }
-    }
-}
-
 /// Where it is typed.
 #[derive(Debug)]
 pub struct Kubeadm {
     folder: PathBuf,
-    /// What it makes clusters of.
-    pub stack: Stack,
 }
 
 impl Kubeadm {
@@ -89,33 +51,24 @@ impl Kubeadm {
     /// If something is missing.
     pub fn new(folder: &Path, kubernetes: &Path) -> Result<Self> {
         let version = parts::version(kubernetes)?;
-        let stack = Stack::of(&version)?;
         let mut programs = bundle::programs(kubernetes)?;
         let kubeadm = kubernetes.join("kubeadm");
         programs.insert(format!("kubernetes/{version}/kubeadm"), kubeadm);
         let programs = Programs(programs);
-        let config = config(stack, &version, programs.find("etcd")?.0);
+        let config = config(&version, programs.find("etcd")?.0);
         folder::write(&folder.join("kubeadm.yaml"), &config)?;
         let images = images(&programs, &folder.join("kubeadm.yaml"))?;
         let pause = images.get("pause").context("no pause image")?.name();
         let containerd = CONTAINERD.replace("PAUSE", pause);
-        let (settings, text, unit) = match stack.runtime {
-            "docker" => ("etc/docker/daemon.json", DOCKER, DOCKER_UNIT),
-            _ => ("etc/containerd/config.toml", &*containerd, CONTAINERD_UNIT),
-        };
         for kind in ["master", "worker"] {
             let root = folder.join(kind);
             let put = |path: &str, text: &str| folder::write(&place(&root, path)?, text);
             put("etc/kubeadm.yaml", &config)?;
-            put(settings, text)?;
-            put(
-                &format!("etc/systemd/system/{}.service", stack.runtime),
-                unit,
-            )?;
+            put("etc/containerd/config.toml", &containerd)?;
+            put("etc/systemd/system/containerd.service", CONTAINERD_UNIT)?;
             put("etc/systemd/system/kubelet.service", KUBELET_UNIT)?;
             put("etc/cni/net.d/10-pods.conflist", &network())?;
             let mut items = vec!["containerd", "containerd-shim-runc-v2", "ctr", "runc"];
-            items.extend(stack.programs);
             items.extend(["kubelet", "kubeadm"]);
             items.extend((kind == "master").then_some("kubectl"));
             for item in items {
@@ -135,7 +88,6 @@ impl Kubeadm {
         folder::write(&folder.join("kubeadm.sh"), SCRIPT)?;
         Ok(Self {
             folder: folder.to_owned(),
-            stack,
         })
     }
 
@@ -152,8 +104,7 @@ impl Kubeadm {
         fs::copy(ssh_config, self.folder.join("ssh_config"))?;
         let steps = self.folder.join("steps");
         folder::write(&steps, "")?;
-        let script = Tool::new("bash").args(["kubeadm.sh", self.stack.runtime]);
-        let script = script.args(line);
+        let script = Tool::new("bash").args(["kubeadm.sh"]).args(line);
         prepare(script.folder(&self.folder)).succeed()?;
         let text = fs::read_to_string(&steps)?;
         text.lines()
@@ -230,30 +181,28 @@ fn install(program: &Path, place: &Path) -> Result<()> {
     )?)
 }
 
-fn config(stack: Stack, kubernetes: &str, etcd: &str) -> String {
+fn config(kubernetes: &str, etcd: &str) -> String {
     // Both as the provisioner tells them on machines like these.
-    let mut kubelet = json!({
+    let kubelet = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
         "failSwapOn": false,
+        "failCgroupV1": false,
     });
-    if stack.runtime == "containerd" {
-        kubelet["failCgroupV1"] = false.into();
-    }
     let proxy = json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
         "kind": "KubeProxyConfiguration",
-        "mode": stack.proxy,
+        "mode": "nftables",
         "conntrack": {"maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},
     });
     let documents = [
         json!({
-            "apiVersion": stack.api,
+            "apiVersion": "kubeadm.k8s.io/v1beta4",
             "kind": "InitConfiguration",
             "bootstrapTokens": [{"token": "abcdef.0123456789abcdef"}],
         }),
         json!({
-            "apiVersion": stack.api,
+            "apiVersion": "kubeadm.k8s.io/v1beta4",
             "kind": "ClusterConfiguration",
             "kubernetesVersion": format!("v{kubernetes}"),
             "imageRepository": REPOSITORY,

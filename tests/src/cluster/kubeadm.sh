@@ -1,11 +1,8 @@
 #!/bin/bash
 # How somebody installs Kubernetes with kubeadm who loses no time: hosts are prepared at once, with programs and images from here.
-#     kubeadm.sh docker|containerd create MASTER WORKER | add MASTER WORKER | again MASTER | check MASTER
+#     kubeadm.sh create MASTER WORKER | add MASTER WORKER | again MASTER | check MASTER
 # Hosts are addresses. `steps` gets a line for each step: host, what, when it began and ended.
 set -euo pipefail
-
-runtime=$1
-shift
 
 # With the cipher that the provisioner prefers.
 on() { ssh -F ssh_config -c aes256-gcm@openssh.com -l root "$@"; }
@@ -20,12 +17,11 @@ step() {
 # Pods' networks are told apart by the last number of their host. By its default route kubeadm knows a host's address.
 unpack() {
     tar -C "$2" -c . | on "$1" "tar -x --no-same-owner -C / && sed -i 's/HOST/${1##*.}/' /etc/cni/net.d/10-pods.conflist &&
-        sysctl -qw net.ipv4.ip_forward=1 && ip route replace default dev eth0 && systemctl daemon-reload && systemctl enable --quiet --now $runtime && systemctl enable --quiet kubelet"
+        sysctl -qw net.ipv4.ip_forward=1 && ip route replace default dev eth0 && systemctl daemon-reload && systemctl enable --quiet --now containerd && systemctl enable --quiet kubelet"
 }
 
 load() {
     local import='ctr --namespace k8s.io images import --local'
-    [ "$runtime" = containerd ] || import='docker load --input'
     on "$1" "ls /var/tmp/images/* | xargs -n 1 -P 0 $import && rm -r /var/tmp/images"
 }
 

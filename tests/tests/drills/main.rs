@@ -3,10 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
 mod authorities;
-mod beside_kubeadm;
 mod debian_kernel;
 mod kubeadm;
-mod kubeadm_current;
 mod libvirt;
 mod masters;
 mod mishaps;

@@ -12,8 +12,6 @@ use harness::cluster::provisioned::{ClusterPlan, Site, shop};
 use harness::cluster::wait;
 use harness::hosts::faketime::Clock;
 use harness::hosts::namespace::Namespace;
-use harness::results;
-use serde_json::json;
 
 /// Just enough for preflight.
 const ETCD_DISK: &str = "mount -t tmpfs -o size=2100m,mode=700 tmpfs /var/lib/etcd";
@@ -28,14 +26,6 @@ const CUT: &str = "nft add table inet cut
 
 fn plan() -> ClusterPlan {
     ClusterPlan::new(3, 1)
-}
-
-/// A line of the table of mishaps. The message is kept in the raw data only.
-fn note(name: &str, told: &str, mended: &str) {
-    let json = json!({"mishap": name, "told": told, "mended": mended});
-    let row = format!("| {name} | {mended} |\n");
-    let part = format!("provisioner-mishap-{}", name.replace(' ', "-"));
-    results::write(&part, &json, &row).unwrap();
 }
 
 /// The first line that has these words.
@@ -93,8 +83,7 @@ fn a_member_never_starts(site: &Site, host: &str) {
         .unwrap();
     start_only_if(site, host, "etcd", "/bin/true");
     let plan = site.provision(&["plan"], 2).unwrap().stdout;
-    let told = line(&plan, "has never started");
-    note("an etcd member never starts", told, "fix the host, `apply`");
+    line(&plan, "has never started");
     site.apply().unwrap();
     site.settled().unwrap();
 }
@@ -120,15 +109,10 @@ fn a_worker_fails_its_upgrade(site: &mut Site) {
             site.host("w2").succeed(&["readlink", KUBELET]).unwrap(),
             old
         );
-        let (told, back) = line(&refused, "to roll back").split_once(": ").unwrap();
+        let (_, back) = line(&refused, "to roll back").split_once(": ").unwrap();
         site.host("w1").succeed(&["sh", "-c", back]).unwrap();
         start_only_if(site, "w1", "kubelet", "/bin/true");
         site.apply().unwrap();
-        note(
-            "a worker's new kubelet does not start",
-            &format!("{told}: …"),
-            "run the printed rollback command; or fix the host, `apply`",
-        );
     };
     person
         .meanwhile("upgrade-in-which-a-worker-fails", &shop("acme-7"), upgrade)
@@ -154,22 +138,14 @@ fn whatever_breaks_is_named_and_mended() {
     let end = wrong.wait(Duration::from_secs(60)).unwrap();
     assert_eq!(end.code(), Some(1));
     let refused = wrong.log();
-    let told = line(&refused, "its clock is");
-    note("clocks are a minute apart", told, "set the clock");
+    line(&refused, "its clock is");
 
     let config = std::fs::read_to_string(site.home.join("ssh_config")).unwrap();
     let address = site.host("m1").host().v4;
     let port = slow_way(&site.fleet.client.namespace, SocketAddr::new(address, 22));
     let slow = format!("Host {address}\n  HostName 127.0.0.1\n  Port {port}\n{config}");
     site.write("ssh_config", &slow).unwrap();
-    let began = Instant::now();
     site.provision(&["plan"], 0).unwrap();
-    let took = format!("`plan` took {} s", began.elapsed().as_secs());
-    note(
-        "SSH round trips 200 ms slower",
-        "",
-        &format!("none needed; {took}"),
-    );
     site.write("ssh_config", &config).unwrap();
 
     // A member that nobody reaches is lost for the others, and its host can be reset all the same.
@@ -182,11 +158,6 @@ fn whatever_breaks_is_named_and_mended() {
     .unwrap();
     site.apply().unwrap();
     site.settled().unwrap();
-    note(
-        "an etcd member is partitioned",
-        "remove its failed etcd member",
-        "remove the host from the file, `apply`",
-    );
     let heal = ["nft", "delete", "table", "inet", "cut"];
     site.host("m2").succeed(&heal).unwrap();
     site.write_cluster(&plan()).unwrap();
@@ -198,9 +169,7 @@ fn whatever_breaks_is_named_and_mended() {
     let mut dead = site.hosts.remove(place.unwrap());
     dead.kill().unwrap();
     let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
-    let told = line(&refused, "--abandon HOST");
-    let told = told.split(": m3").next().unwrap();
-    note("a master is dead", told, "`apply --abandon m3`");
+    line(&refused, "--abandon HOST");
     let abandon = ["apply", "--yes", "--abandon", "m3"];
     site.provision(&abandon, 0).unwrap();
     site.settled().unwrap();
@@ -215,7 +184,7 @@ fn whatever_breaks_is_named_and_mended() {
         .run()
         .unwrap()
         .stderr;
-    let told = line(&log, "MiB are free for /var/lib/etcd");
+    line(&log, "MiB are free for /var/lib/etcd");
     let done = |step| {
         log.lines()
             .position(|it| it.contains(step) && it.ends_with(" ok"))
@@ -226,11 +195,6 @@ fn whatever_breaks_is_named_and_mended() {
             "{log}"
         );
     }
-    note(
-        "etcd's disk is full",
-        told,
-        "free some space, `apply` once the API responds",
-    );
     site.host("m1")
         .succeed(&["rm", "/var/lib/etcd/fill"])
         .unwrap();

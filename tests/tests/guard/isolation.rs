@@ -7,27 +7,23 @@ use harness::guard::isolation::guards::Guards;
 use harness::guard::isolation::matrix::{Matrix, Until};
 use harness::guard::isolation::place::Place;
 use harness::guard::isolation::reference::{Reference, is_direct};
-use harness::guard::isolation::results::Results;
 use harness::guard::isolation::topology::Topology;
-use harness::results::write;
 
-/// Runs cases in modes; gives what was found, and fails if it is not what it should be.
-fn run(modes: &[Mode], pod_ports: &[u16], cases: &[Case]) -> Results {
-    let mut results = Results::default();
+/// Runs cases in modes; fails if one does not go as it should.
+fn run(modes: &[Mode], pod_ports: &[u16], cases: &[Case]) {
+    let mut failures = Vec::new();
     for &mode in modes {
         // New hosts each time: where a spoofed SYN got through, its answer is repeated for a
         // minute, and somebody answers that.
         let mut matrix = Matrix::new().unwrap();
         let mut guards = Guards::install(&matrix.topology, mode, pod_ports).unwrap();
         for cases in [cases, &cases::answers_by_udp()] {
-            let outcome = matrix
+            let found = matrix
                 .pass(mode, cases, Until::End, &mut || guards.counters())
                 .unwrap();
-            results.add(mode, outcome);
+            failures.extend(found.iter().map(|it| format!("{}: {it}", mode.name())));
         }
     }
-    eprintln!("{}", results.table());
-    let failures = results.failures();
     let shown = failures.iter().take(50).cloned().collect::<Vec<_>>();
     assert!(
         failures.is_empty(),
@@ -35,16 +31,13 @@ fn run(modes: &[Mode], pod_ports: &[u16], cases: &[Case]) -> Results {
         failures.len(),
         shown.join("\n")
     );
-    results
 }
 
 /// Without a guard everything gets through, so that what is dropped is dropped by the guard; and
 /// each plane, alone and with the other, drops and counts what it can know of.
 #[test]
 fn every_case_goes_as_it_should_whichever_planes_are_in_force() {
-    let cases = cases::all(&[8443]);
-    let results = run(&Mode::ALL, &[8443], &cases);
-    write("nodeguard-matrix", &results.json(), &results.table()).unwrap();
+    run(&Mode::ALL, &[8443], &cases::all(&[8443]));
 }
 
 #[test]

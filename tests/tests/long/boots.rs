@@ -8,10 +8,9 @@ use harness::guard::real_host::{
 };
 use harness::hosts::namespace::{Host, Network};
 use harness::hosts::real_host::{End, Root};
-use harness::results::Rows;
 use harness::tool::Output;
 use harness::wait;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Frames that each phase of a test takes at least, so that the file's come to more than a million.
 const FRAMES: u64 = 60_000;
@@ -20,21 +19,6 @@ const FRAMES: u64 = 60_000;
 const OK: i32 = 0;
 const OPEN: i32 = 1;
 const DEGRADED: i32 = 3;
-
-/// What was counted so far.
-static RESULTS: Rows = Rows::new(
-    "nodeguard-boot",
-    &[
-        "phase",
-        "frames at the device",
-        "dropped by BPF",
-        "dropped by nftables",
-        "leaked",
-        "replies to the untrusted source",
-        "peer packets delivered",
-        "delivered to open ports",
-    ],
-);
 
 const DAMAGED: &str = "cluster: [damaged\n";
 
@@ -110,23 +94,7 @@ impl Scene {
         self.guarded.wait_for_frames(FRAMES).unwrap();
         let counts = self.counts();
         println!("{what}: {}", told(&counts, self));
-        self.publish(what, &counts);
         self.assert_shut(&counts);
-    }
-
-    fn publish(&self, what: &str, counts: &Counts) {
-        let (_, status) = self.guarded.status().unwrap();
-        let row = json!({
-            "phase": what,
-            "frames at the device": counts.frames,
-            "dropped by BPF": drops(&status, "bpf"),
-            "dropped by nftables": drops(&status, "nftables"),
-            "leaked": counts.stranger_through,
-            "replies to the untrusted source": self.answers(),
-            "peer packets delivered": counts.peer_through,
-            "delivered to open ports": counts.open_through,
-        });
-        RESULTS.add(row).unwrap();
     }
 
     fn assert_shut(&self, counts: &Counts) {

@@ -2,9 +2,7 @@
 //! root.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::net::IpAddr;
-use std::time::Instant;
 
 use harness::guard::isolation::case::Case;
 use harness::guard::isolation::cases;
@@ -12,10 +10,8 @@ use harness::guard::isolation::guard::Mode;
 use harness::guard::isolation::guards::Guards;
 use harness::guard::isolation::matrix::{Failure, Matrix, Until};
 use harness::guard::isolation::place::Place;
-use harness::results::write;
 use nodeguard::bpf::Tables;
 use nodeguard::ruleset::{Element, Rule, Ruleset, Set};
-use serde_json::json;
 
 /// What is missing, and how it is made to.
 type Mutation<'a> = (String, Box<dyn Fn(&mut Guards) + 'a>);
@@ -26,7 +22,6 @@ struct Check {
     matrix: Matrix,
     cases: Vec<Case>,
     guards: Guards,
-    began: Instant,
 }
 
 impl Check {
@@ -34,13 +29,11 @@ impl Check {
         let matrix = Matrix::new().unwrap();
         let guards = Guards::install(&matrix.topology, mode, &[8443]).unwrap();
         let cases = cases::all(&[8443]);
-        let began = Instant::now();
         let mut check = Self {
             mode,
             matrix,
             cases,
             guards,
-            began,
         };
         let whole = check.first_failure();
         assert!(whole.is_none(), "without any mutation: {}", whole.unwrap());
@@ -53,7 +46,7 @@ impl Check {
         let mut pass = |cases: &[Case]| {
             let counters = &mut || self.guards.counters();
             let outcome = self.matrix.pass(self.mode, cases, Until::Failure, counters);
-            outcome.unwrap().failures
+            outcome.unwrap()
         };
         // A pass ends where something fails: behind a false alarm there may be more.
         for _ in 0..5 {
@@ -74,9 +67,7 @@ impl Check {
 
     /// Fails if nobody notices a mutation, or if somebody notices one that should make no
     /// difference.
-    fn run(mut self, name: &str, mutations: &[Mutation<'_>], equivalent: &[&str]) {
-        let mut table = String::from("| removed | first failing case |\n|---|---|\n");
-        let mut found = serde_json::Map::new();
+    fn run(mut self, mutations: &[Mutation<'_>], equivalent: &[&str]) {
         let mut wrong = Vec::new();
         for (what, mutation) in mutations {
             mutation(&mut self.guards);
@@ -86,16 +77,7 @@ impl Check {
             if text.is_some() == is_equivalent {
                 wrong.push(format!("{what}: {text:?}"));
             }
-            let text = text.unwrap_or_else(|| "none".to_owned());
-            writeln!(table, "| {what} | {text} |").unwrap();
-            found.insert(what.clone(), json!(text));
         }
-        eprintln!(
-            "{table}\n{} in {:.1?}",
-            mutations.len(),
-            self.began.elapsed()
-        );
-        write(name, &json!(found), &table).unwrap();
         assert!(!mutations.is_empty());
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     }
@@ -129,7 +111,7 @@ fn without_any_one_rule_a_case_of_the_matrix_fails() {
     // What it catches is judged again where it is delivered. Without it the kernel tells who asks for an address that leads
     // nowhere, and the matrix has none.
     let equivalent = [&SHORTCUTS[..], &["to-everybody"]].concat();
-    check.run("nodeguard-rules", &mutations, &equivalent);
+    check.run(&mutations, &equivalent);
 }
 
 #[test]
@@ -162,7 +144,7 @@ fn without_any_one_condition_of_a_rule_a_case_of_the_matrix_fails() {
         "forward-isolated-port, condition 1",
         "input-isolated-port, condition 1",
     ];
-    check.run("nodeguard-conditions", &mutations, &equivalent);
+    check.run(&mutations, &equivalent);
 }
 
 #[test]
@@ -190,7 +172,7 @@ fn without_any_one_element_of_a_set_a_case_of_the_matrix_fails() {
             (format!("{name}, {element:?}"), Box::new(mutate))
         })
         .collect();
-    check.run("nodeguard-elements", &mutations, &[]);
+    check.run(&mutations, &[]);
 }
 
 /// Of BPF the tables are what a policy can get wrong: here what they hold of it, not what they hold
@@ -242,5 +224,5 @@ fn without_any_one_entry_of_bpfs_tables_a_case_of_the_matrix_fails() {
             }
         }
     }
-    check.run("nodeguard-tables", &mutations, &[]);
+    check.run(&mutations, &[]);
 }

@@ -14,17 +14,11 @@ use std::time::{Duration, Instant};
 
 use harness::clients::crowd::{Clients, Count, Plan};
 use harness::edge::fleet::{Fleet, FleetPlan};
-use harness::results::Rows;
 use harness::wait;
 use serde_json::json;
 
 /// How long after its time to live a lapsed announcement may leave the tables.
 const LATE: Duration = Duration::from_secs(1);
-
-static ROWS: Rows = Rows::new(
-    "registry-drills",
-    &const { Count::head::<9>("drill", &["observations"]) },
-);
 
 /// One router that keeps its own store.
 fn alone() -> FleetPlan {
@@ -35,49 +29,30 @@ fn alone() -> FleetPlan {
     }
 }
 
-/// A fleet under load, and what is seen meanwhile.
+/// A fleet under load.
 struct Drill {
-    name: &'static str,
     fleet: Fleet,
     load: Clients,
-    seen: Vec<String>,
 }
 
 impl Drill {
-    fn begin(name: &'static str, plan: &FleetPlan) -> Self {
-        Self::begin_with(name, plan, |load| load)
+    fn begin(plan: &FleetPlan) -> Self {
+        Self::begin_with(plan, |load| load)
     }
 
     /// As [`Drill::begin`], with clients that are not the usual ones.
-    fn begin_with(
-        name: &'static str,
-        plan: &FleetPlan,
-        clients: impl FnOnce(Plan) -> Plan,
-    ) -> Self {
+    fn begin_with(plan: &FleetPlan, clients: impl FnOnce(Plan) -> Plan) -> Self {
         let fleet = Fleet::start("drill", plan).unwrap();
         let load = clients(fleet.load()).start();
         load.wait_for_calm(20).unwrap();
-        Self {
-            name,
-            fleet,
-            load,
-            seen: Vec::new(),
-        }
+        Self { fleet, load }
     }
 
-    fn saw(&mut self, what: String) {
-        self.seen.push(what);
-    }
-
-    /// Waits until it is over for everybody, and counts. No GET has failed, no answer came from
-    /// another tenant, and the longest silence is told.
+    /// Waits until it is over for everybody, and counts. No GET has failed, and no answer came from
+    /// another tenant.
     fn end(self) -> Count {
         self.load.wait_for_calm(20).unwrap();
         let count = self.load.finish();
-        let mut row = count.row(("drill", self.name));
-        row["observations"] = self.seen.join("; ").into();
-        eprintln!("{row:#}");
-        ROWS.add(row).unwrap();
         assert_eq!(count.failed_gets, Vec::<String>::new());
         for tenant in &self.fleet.tenants {
             let host = tenant.plan.host;
@@ -164,14 +139,24 @@ impl Drill {
             .collect()
     }
 
-    /// Waits until a worker that is no longer announced has left every router; gives the time.
-    fn wait_for_departure(&self, tenant: usize, worker: usize, since: Instant) -> Duration {
+    /// Waits until a worker that is no longer announced has left every router.
+    fn wait_for_departure(&self, tenant: usize, worker: usize) {
         let without = self.fleet.tenants[tenant].without(worker);
         self.fleet.wait_for_endpoints(tenant, &without).unwrap();
-        since.elapsed()
     }
-}
 
-fn seconds(duration: Duration) -> String {
-    format!("{:.1} s", duration.as_secs_f64())
+    /// Checks that a withdrawal and a new announcement reach every router.
+    fn withdraw_and_announce(&mut self) {
+        self.withdraw(0, 1);
+        self.wait_for_departure(0, 1);
+        self.announce(0, 1);
+        self.fleet.wait_for_everybody().unwrap();
+    }
+
+    /// As [`Drill::end`], for a drill in which no request of any kind may fail.
+    fn end_unnoticed(self) {
+        let count = self.end();
+        assert_eq!(count.failed_posts, Vec::<String>::new());
+        assert_eq!(count.broken, Vec::<String>::new());
+    }
 }

@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use harness::clients::crowd::Count;
 use harness::edge::fleet::storm::{Storm, StormPlan};
 use harness::edge::fleet::{Fleet, FleetPlan};
-use harness::results::Rows;
 use harness::stopwatch::Stopwatch;
 use harness::wait;
 
@@ -21,67 +19,12 @@ const ARRIVAL: Duration = Duration::from_secs(90);
 /// How long after its lease a lapsed announcement may leave the tables.
 const LATE: Duration = Duration::from_secs(1);
 
-static ROWS: Rows = Rows::new(
-    "registry-storm",
-    &[
-        "phase",
-        "first router, s",
-        "all routers, s",
-        "reference lease, s",
-        "batches",
-        "calls",
-        "429 responses",
-        "5xx responses",
-    ],
-);
-
-static LOAD: Rows = Rows::new(
-    "registry-storm-load",
-    &const { Count::head::<8>("clients of other tenants", &[]) },
-);
-
-#[derive(Clone, Copy, Debug)]
-struct Totals {
-    batches: f64,
-    done: u64,
-    limited: u64,
-    failed: u64,
-}
-
-impl Totals {
-    fn of(fleet: &Fleet) -> Self {
-        let doors = fleet.routers.iter();
-        let sum = |statuses: &[u16]| -> u64 {
-            let each = doors
-                .clone()
-                .flat_map(|door| statuses.iter().map(|status| door.answers(*status).unwrap()));
-            each.sum()
-        };
-        let batches = |door: &harness::edge::fleet::door::Door| {
-            door.metric("router_registry_batches_total").unwrap()
-        };
-        Self {
-            batches: doors.clone().map(batches).sum(),
-            done: sum(&[200, 204]),
-            limited: sum(&[429]),
-            failed: sum(&[500, 503]),
-        }
-    }
-
-    fn row(what: &str, times: &[Duration], before: Self, after: Self) -> serde_json::Value {
-        let seconds = |it: Option<&Duration>| format!("{:.1}", it.unwrap().as_secs_f64());
-        let limited = after.limited - before.limited;
-        let failed = after.failed - before.failed;
-        serde_json::json!({
-            "phase": what,
-            "first router, s": seconds(times.iter().min()),
-            "all routers, s": seconds(times.iter().max()),
-            "batches": format!("{:.0}", after.batches - before.batches),
-            "calls": after.done - before.done + limited + failed,
-            "429 responses": limited,
-            "5xx responses": failed,
-        })
-    }
+/// How often the routers have updated their tables.
+fn batches(fleet: &Fleet) -> f64 {
+    let routers = fleet.routers.iter();
+    routers
+        .map(|it| it.metric("router_registry_batches_total").unwrap())
+        .sum()
 }
 
 /// Waits until each router has so many routes of the registry; gives the times by router.
@@ -130,33 +73,26 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
     let load = fleet.load().start();
     load.wait_for_calm(20).unwrap();
 
-    let before = Totals::of(&fleet);
     let began = storm.begin().unwrap();
-    let times = wait_for_routes(&fleet, everything.len(), began, ARRIVAL);
+    wait_for_routes(&fleet, everything.len(), began, ARRIVAL);
     for door in &fleet.routers {
         wait::until_true("every endpoint to be known", || {
             door.table().unwrap() == everything
         })
         .unwrap();
     }
-    let came = Totals::row("all start at once", &times, before, Totals::of(&fleet));
-    eprintln!("{came:#}");
-    eprintln!(
-        "memory of the registrars: {} MB",
-        storm.resident_bytes().unwrap() >> 20
-    );
 
     // Calls that were given up are made all the same, and some of them after their successors.
     wait::until("the last change", ARRIVAL, || {
-        let before = Totals::of(&fleet).batches;
+        let before = batches(&fleet);
         std::thread::sleep(Duration::from_secs(2));
-        (Totals::of(&fleet).batches == before).then_some(())
+        (batches(&fleet) == before).then_some(())
     })
     .unwrap();
 
     // Two renewals for everybody, and nobody is lost.
     let held = Instant::now();
-    let before = Totals::of(&fleet);
+    let before = batches(&fleet);
     while held.elapsed() < RENEW * 2 {
         for door in &fleet.routers {
             let routes = door.metric("router_registry_routes").unwrap();
@@ -167,12 +103,8 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
     for door in &fleet.routers {
         assert_eq!(door.table().unwrap(), everything);
     }
-    let after = Totals::of(&fleet);
-    let stay = Totals::row("all renew for 20 s", &[held.elapsed()], before, after);
-    eprintln!("{stay:#}");
-    assert_eq!(after.batches, before.batches, "a renewal changes nothing");
+    assert_eq!(batches(&fleet), before, "a renewal changes nothing");
 
-    let before = Totals::of(&fleet);
     let bare = fleet.cluster().bare_lease(TTL).unwrap();
     let killed = storm.kill();
     let watch = Stopwatch::start();
@@ -200,18 +132,9 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
         assert_eq!(door.table().unwrap(), own);
     }
     let bare = behind + bare.join().unwrap().unwrap();
-    let mut died = Totals::row("all are killed at once", &times, before, Totals::of(&fleet));
-    died["reference lease, s"] = format!("{:.1}", bare.as_secs_f64()).into();
-    eprintln!("{died:#}");
 
     load.wait_for_calm(20).unwrap();
     let count = load.finish();
-    let row = count.row(("clients of other tenants", "whole drill"));
-    eprintln!("{row:#}");
-    for row in [came, stay, died] {
-        ROWS.add(row).unwrap();
-    }
-    LOAD.add(row).unwrap();
     let latest = times.iter().max().unwrap();
     assert!(
         *latest <= bare + LATE + stalled,

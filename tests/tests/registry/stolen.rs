@@ -1,7 +1,6 @@
 //! A credential of one tenant in the wrong hands, over the real listeners: everything that the API
 //! offers is aimed at another tenant, while clients ask for both. Needs root, for network namespaces.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -10,7 +9,6 @@ use harness::clients::crowd::Count;
 use harness::clients::http1::{Connection, TlsClient};
 use harness::edge::fleet::api::{Answer, Api};
 use harness::edge::fleet::{Fleet, FleetPlan};
-use harness::results::Rows;
 use harness::stopwatch::Stopwatch;
 use harness::wait;
 use serde_json::{Value, json};
@@ -33,22 +31,6 @@ const NAMES_ABOVE: [&str; 2] = ["*-1.k8s.example.org", "*.k8s.example.org"];
 /// A name that the thief's tenant may hold.
 const NAME_OF_B: &str = "new-apps-2.k8s.example.org";
 const HOST_OF_B: &str = "/v1/hosts/new-apps-2.k8s.example.org";
-
-static ROWS: Rows = Rows::new(
-    "registry-stolen",
-    &[
-        "credential",
-        "calls",
-        "rejected",
-        "reason",
-        "in the audit log",
-    ],
-);
-
-static LOAD: Rows = Rows::new(
-    "registry-stolen-load",
-    &const { Count::head::<8>("clients of both tenants", &[]) },
-);
 
 /// A call that aims at the victim.
 #[derive(Clone, Debug)]
@@ -352,9 +334,6 @@ fn the_watch_has_told_nothing_of_the_victim(fleet: &Fleet, told: &str) {
 }
 
 fn nobody_was_disturbed(fleet: &Fleet, count: &Count) {
-    let row = count.row(("clients of both tenants", "whole drill"));
-    eprintln!("{row:#}");
-    LOAD.add(row).unwrap();
     assert_eq!(count.failed_gets, Vec::<String>::new());
     assert_eq!(count.failed_posts, Vec::<String>::new());
     assert_eq!(count.broken, Vec::<String>::new());
@@ -367,7 +346,6 @@ fn nobody_was_disturbed(fleet: &Fleet, count: &Count) {
 }
 
 fn attack(fleet: &Fleet, aim: &Aim, attempts: &[Attempt], name: &str, caller: &str, apis: &[Api]) {
-    let mut reasons = BTreeMap::<String, usize>::new();
     let (mut refused, mut audited) = (0, 0);
     for (number, attempt) in attempts.iter().enumerate() {
         let answer = attempt.make(&apis[number % apis.len()]);
@@ -378,7 +356,6 @@ fn attack(fleet: &Fleet, aim: &Aim, attempts: &[Attempt], name: &str, caller: &s
             assert!((400..500).contains(&answer.status), "{what}");
             assert!(!answer.reason().is_empty(), "{what}");
             refused += 1;
-            *reasons.entry(answer.reason().to_owned()).or_default() += 1;
         }
         audited += usize::from(attempt.is_audited(&answer));
         let told = answer.body.to_string();
@@ -408,19 +385,6 @@ fn attack(fleet: &Fleet, aim: &Aim, attempts: &[Attempt], name: &str, caller: &s
         lines, audited,
         "refused changes in the audit logs, with the {name}"
     );
-    let reasons: Vec<String> = reasons
-        .iter()
-        .map(|(why, count)| format!("{why} {count}"))
-        .collect();
-    let row = json!({
-        "credential": format!("{B}'s {name}"),
-        "calls": attempts.len(),
-        "rejected": refused,
-        "reason": reasons.join(", "),
-        "in the audit log": lines,
-    });
-    eprintln!("{row:#}");
-    ROWS.add(row).unwrap();
 }
 
 /// Certificates and tokens that stand for nobody.
@@ -460,7 +424,6 @@ fn others(fleet: &Fleet, plain: &TlsClient) {
         ),
     ];
     for (name, tls, token, expected) in cases {
-        let mut refused = 0;
         for door in 0..fleet.routers.len() {
             let api = Api {
                 tls: tls.clone(),
@@ -476,16 +439,7 @@ fn others(fleet: &Fleet, plain: &TlsClient) {
                 (None, Err(_)) => {}
                 (_, other) => panic!("{name}: {other:?}"),
             }
-            refused += 1;
         }
-        let row = json!({
-            "credential": name,
-            "calls": refused,
-            "rejected": refused,
-            "reason": expected.unwrap_or("TLS handshake failed"),
-            "in the audit log": Value::Null,
-        });
-        ROWS.add(row).unwrap();
     }
 }
 
@@ -506,15 +460,6 @@ fn revoked(fleet: &Fleet, thief: &[Api], id: &str) {
     // What was opened before ends as well: after its last chunk, as if it had ended by itself.
     listens.set_patience(wait::PATIENCE).unwrap();
     listens.take_through(b"\r\n0\r\n\r\n").unwrap();
-    let row = json!({
-        "credential": format!("{B}'s token, revoked"),
-        "calls": 2 * thief.len(),
-        "rejected": 2 * thief.len(),
-        "reason": format!("unauthenticated at all routers within {:.1} s", took.as_secs_f64()),
-        "in the audit log": Value::Null,
-    });
-    eprintln!("{row:#}");
-    ROWS.add(row).unwrap();
 }
 
 /// What a watch has told so far.

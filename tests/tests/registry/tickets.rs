@@ -6,17 +6,10 @@ use std::path::PathBuf;
 
 use harness::edge::fleet::{Fleet, FleetPlan};
 use harness::folder::{self, Folder};
-use harness::results::Rows;
 use harness::tool::Tool;
 use harness::wait;
-use serde_json::json;
 
 const HOST: &str = "shop-apps-1.k8s.example.org";
-
-static ROWS: Rows = Rows::new(
-    "registry-tickets",
-    &["step", "offered to", "TLS 1.3", "TLS 1.2"],
-);
 
 /// How a session came about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,13 +86,6 @@ impl<'a> Client<'a> {
                 "{step}, at router {}",
                 router + 1
             );
-            let row = json!({
-                "step": step,
-                "offered to": format!("router {}", router + 1),
-                "TLS 1.3": format!("{new:?}").to_lowercase(),
-                "TLS 1.2": format!("{old:?}").to_lowercase(),
-            });
-            ROWS.add(row).unwrap();
         }
     }
 

@@ -6,13 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use harness::ca::KeyKind;
-use harness::clients::crowd::{Clients, Count, Plan};
+use harness::clients::crowd::{Clients, Plan};
 use harness::clients::http1::TlsClient;
 use harness::edge::router::Router;
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::folder;
 use harness::hosts::namespace::{Host, Network};
-use harness::results::Rows;
 use harness::servers::keepalived::{Keepalived, holds};
 use harness::servers::nginx::{HTTP_PORT, Ingress, Nginx};
 use harness::stopwatch::Stopwatch;
@@ -34,15 +33,6 @@ const HANDED_OVER: Duration = Duration::from_millis(1_500);
 
 /// Within this time the address has moved and clients are answered again. It takes 2 to 4 s.
 const MOVED: Duration = Duration::from_secs(10);
-
-static ROWS: Rows = Rows::new(
-    "edge-clients-move",
-    &const { Count::head::<8>("what happens", &[]) },
-);
-
-fn note(what: &str, count: &Count) {
-    ROWS.add(count.row(("what happens", what))).unwrap();
-}
 
 /// A router and its host.
 struct Door {
@@ -235,10 +225,9 @@ fn a_virtual_address_leaves_a_router_that_dies_or_drains_and_a_host_that_dies() 
             })
         })
         .unwrap();
-        for (family, clients) in [("IPv4", old), ("IPv6", new)] {
+        for clients in [old, new] {
             clients.wait_for_calm(100).unwrap();
             let count = clients.finish();
-            note(&format!("{what} ({family})"), &count);
             assert_eq!(count.failed_gets, Vec::<String>::new(), "{what}");
             assert!(count.retries > 0, "{what}: nobody noticed: {count:?}");
             assert!(count.slowest < MOVED + watch.stalled(), "{what}: {count:?}");
@@ -285,7 +274,6 @@ fn clients_with_three_addresses_lose_no_get_when_a_router_dies_or_drains() {
     let end = |what: &str, clients: Clients| {
         clients.wait_for_calm(100).unwrap();
         let count = clients.finish();
-        note(&format!("{what} (three addresses)"), &count);
         assert_eq!(count.failed_gets, Vec::<String>::new(), "{what}");
         assert!(count.retries > 0, "{what}: nobody noticed: {count:?}");
         assert!(count.broken.len() <= 4, "{what}: {count:?}");

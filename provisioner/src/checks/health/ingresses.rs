@@ -26,7 +26,7 @@ pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result
     let api = site.kube().on(master);
     let events = api.list(&kube::events().field("involvedObject.kind=Ingress"))?;
     let old = from_unix_seconds(view.known.now - GRACE_SECONDS);
-    // A controller that an earlier release configured writes no addresses.
+    // A controller with an outdated configuration may write no addresses.
     let old = addons::is_ingress_current(view).then(|| rfc3339(old));
     let ingresses = api.list(&kube::ingresses())?;
     let mut protections = Vec::new();

@@ -87,7 +87,7 @@ fn missing(
     problems
 }
 
-/// A registrar from an older bundle rejects the `edge` settings, and goes on announcing the route without them.
+/// Finds registrars that announce a route with other settings than the file's, such as without its allow list.
 fn outdated(spec: &ClusterSpec, routes: &[Route], target: &Target) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (field, rule, wanted) in [
@@ -103,7 +103,7 @@ fn outdated(spec: &ClusterSpec, routes: &[Route], target: &Target) -> Vec<Proble
             ours.filter(|it| it.passthrough != wanted.passthrough || it.policy != wanted.policy)
         {
             let what = format!(
-                "{} announces {rule} with other settings than `edge.{field}`, which need a bundle with the current router",
+                "{} announces {rule} with other settings than `edge.{field}`",
                 source.source
             );
             problems.push(

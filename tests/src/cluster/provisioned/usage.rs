@@ -6,10 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use serde_json::{Value, json};
 
 use super::Person;
-use crate::results;
 
 /// The longest that a write may wait for another master.
 const LONGEST_GAP: Duration = Duration::from_secs(60);
@@ -38,36 +36,6 @@ pub struct Noticed {
     pub took: Duration,
 }
 
-impl Noticed {
-    fn json(&self, name: &str) -> Value {
-        json!({
-            "name": name,
-            "seconds": self.took.as_secs_f32(),
-            "longest_gap_seconds": self.longest_gap.as_secs_f32(),
-            "writes": self.writes,
-            "lost": self.lost,
-            "pages": self.pages,
-            "failed": self.failed,
-            "posts": self.posts,
-            "unanswered": self.unanswered,
-        })
-    }
-
-    /// A line of a table.
-    fn row(&self, name: &str) -> String {
-        let (took, gap) = (self.took.as_secs(), self.longest_gap.as_secs_f32());
-        let (lost, failed) = (self.lost.len(), self.failed.len());
-        format!(
-            "| {} | {took} s | {gap:.1} s | {} | {lost} | {} | {failed} | {} | {} |\n",
-            name.replace('-', " "),
-            self.writes,
-            self.pages,
-            self.posts,
-            self.unanswered.len()
-        )
-    }
-}
-
 impl Person {
     /// Does something while this person reads `page`, orders there, and writes objects named after `name`. It panics if more
     /// was noticed than a pause of writes and orders without an answer.
@@ -90,11 +58,6 @@ impl Person {
             noticed
         })?;
         eprintln!("{name}: {noticed:?}");
-        results::write(
-            &format!("provisioner-use-{name}"),
-            &noticed.json(name),
-            &noticed.row(name),
-        )?;
         let Noticed {
             pages,
             failed,

@@ -141,12 +141,4 @@ impl Storm {
         }
         now
     }
-
-    /// Memory of all of them together, in bytes.
-    ///
-    /// # Errors
-    /// If one has ended.
-    pub fn resident_bytes(&self) -> Result<u64> {
-        self.processes.iter().map(Process::resident_bytes).sum()
-    }
 }

@@ -10,7 +10,7 @@ use nodeguard::verdict::Reason;
 use super::frames::Shape;
 use super::place::{Mac, Place};
 
-/// A row of the table of results.
+/// What a case is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Group {
     /// Nodes of the cluster and routers, by the node's own addresses.
@@ -181,17 +181,6 @@ pub enum Sight {
     Everybody,
     /// No: more headers than it reads.
     Unreadable,
-}
-
-impl Case {
-    /// How many frames it puts on the wire at first.
-    #[must_use]
-    pub fn packets(&self) -> u32 {
-        match self.means {
-            Means::Frames { shape, .. } if shape.is_fragmented() => 2,
-            _ => 1,
-        }
-    }
 }
 
 impl fmt::Display for Case {

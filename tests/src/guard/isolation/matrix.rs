@@ -15,7 +15,7 @@ use config::guard::Protocol;
 use nix::sched::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
 
-use super::case::{Case, Group, Means};
+use super::case::{Case, Means};
 use super::ears::Ears;
 use super::guard::{Counted, Counter, Due, Mode};
 use super::place::Place;
@@ -65,28 +65,6 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What was tried in a group of cases.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
-    /// Cases that had something to prove.
-    pub cases: usize,
-    /// Those of them that had to come out.
-    pub open: usize,
-    /// Frames that were put on the wire for them, not counting what they led to.
-    pub packets: u64,
-}
-
-/// How a pass went.
-#[derive(Debug, Default)]
-pub struct Outcome {
-    /// What was tried.
-    pub groups: BTreeMap<Group, Tally>,
-    /// Everything that went wrong.
-    pub failures: Vec<Failure>,
-    /// How long it took.
-    pub took: Duration,
-}
-
 /// Whether a pass is to find every failure or just one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
@@ -101,20 +79,6 @@ enum Went {
     Right,
     Missing(String),
     Wrong(String),
-}
-
-impl Outcome {
-    /// Everything that was tried.
-    #[must_use]
-    pub fn total(&self) -> Tally {
-        self.groups
-            .values()
-            .fold(Tally::default(), |sum, it| Tally {
-                cases: sum.cases + it.cases,
-                open: sum.open + it.open,
-                packets: sum.packets + it.packets,
-            })
-    }
 }
 
 impl Matrix {
@@ -135,17 +99,16 @@ impl Matrix {
     /// Runs cases in a mode; `counters` reads all the guards' counters.
     ///
     /// # Errors
-    /// If the harness itself fails: what a case does wrong is in the outcome.
+    /// If the harness itself fails: what a case does wrong is returned.
     pub fn pass(
         &mut self,
         mode: Mode,
         cases: &[Case],
         until: Until,
         counters: &mut dyn FnMut() -> Result<Counted>,
-    ) -> Result<Outcome> {
-        let began = Instant::now();
+    ) -> Result<Vec<Failure>> {
         let _pin = Pin::here()?;
-        let mut outcome = Outcome::default();
+        let mut all = Vec::new();
         let due: Vec<(&Case, Due)> = cases
             .iter()
             .map(|case| (case, mode.due(case)))
@@ -154,21 +117,12 @@ impl Matrix {
         // What is unreached now is unreached in the first wave too.
         self.settle(until)?;
         for wave in due.chunks(WAVE) {
-            for (case, due) in wave {
-                let tally = outcome.groups.entry(case.group).or_default();
-                tally.cases += 1;
-                tally.open += usize::from(*due == Due::Open);
-                tally.packets += u64::from(case.packets());
-            }
-            let mut failures = self.wave(wave, until, counters)?;
-            if until == Until::Failure && !failures.is_empty() {
-                outcome.failures = failures;
+            all.extend(self.wave(wave, until, counters)?);
+            if until == Until::Failure && !all.is_empty() {
                 break;
             }
-            outcome.failures.append(&mut failures);
         }
-        outcome.took = began.elapsed();
-        Ok(outcome)
+        Ok(all)
     }
 
     fn wave(

@@ -7,14 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use serde_json::json;
 
 use super::{KUBELET, OPEN, Scene};
 use crate::guard::flood::{BATCH, Flood, Transport};
 use crate::guard::nftables::script;
 use crate::guard::{self, Peer};
 use crate::hosts::namespace::Host;
-use crate::results::Rows;
 use crate::tool::Tool;
 use crate::wait;
 
@@ -31,22 +29,6 @@ const AIMS: [(Transport, u16); 4] = [
 ];
 /// An address that the worker has for moments; the stranger knows where it will be.
 pub const MOMENTARY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
-
-/// What was measured so far.
-static RESULTS: Rows = Rows::new(
-    "nodeguard-floods",
-    &[
-        "scenario",
-        "changes",
-        "frames sent",
-        "dropped by BPF",
-        "dropped by nftables",
-        "leaked",
-        "peer packets sent",
-        "delivered",
-        "seconds",
-    ],
-);
 
 /// A scene with counters of its own, before and behind the guard.
 #[derive(Debug)]
@@ -278,7 +260,7 @@ impl Range {
     }
 
     /// Floods the worker while `action` runs, and insists on everything that must hold of it; prints
-    /// and publishes a row. `action` says how many changes it made.
+    /// the counts. `action` says how many changes it made.
     ///
     /// # Panics
     /// If `action` does, if anything gets through, or if something in `must` does not hold.
@@ -298,22 +280,6 @@ impl Range {
             (Some(before), Some(after)) => Some(after[plane].saturating_sub(before[plane])),
             _ => None,
         });
-        let row = json!({
-            "scenario": what,
-            "changes": flooded.result,
-            "frames sent": flooded.sent,
-            "of them to the node's own addresses": flooded.aimed,
-            "dropped by BPF": by_bpf,
-            "dropped by nftables": by_nftables,
-            "leaked": through,
-            "seconds": (flooded.took.as_secs_f64() * 10.0).round() / 10.0,
-            "peer packets sent": peer[0],
-            "before nftables": peer[1],
-            "delivered": peer[2],
-            "blocks echoed": flooded.echoed,
-            "slowest echo in seconds": flooded.slowest.as_secs_f64(),
-            "lost by the machine's queues": lost,
-        });
         let number = |count: Option<u64>| count.map_or("-".to_owned(), |it| it.to_string());
         println!(
             "{what}: {} changes, {} sent ({} to the node's own addresses), {} dropped by BPF, \
@@ -328,9 +294,6 @@ impl Range {
             flooded.echoed,
             flooded.slowest,
         );
-        RESULTS
-            .add(row)
-            .expect("the folder of results can be written to");
         assert_eq!(through, 0, "{what}: strangers got through");
         assert!(flooded.sent >= FRAMES, "{what}: {} sent", flooded.sent);
         assert!(flooded.echoed > 10, "{what}: the peer talked");

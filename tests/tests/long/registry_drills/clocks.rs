@@ -63,7 +63,7 @@ fn clocks_are_days_apart_and_jump() {
         ..FleetPlan::default()
     };
     plan.tenants[0].clocks = vec!["+1d", "-5h"];
-    let mut drill = Drill::begin("clocks are days apart and jump", &plan);
+    let mut drill = Drill::begin(&plan);
     drill.wait_for_clocks([3 * HOUR, -2 * DAY, 0], [DAY, -5 * HOUR]);
     drill.hold(plan.ttl * 2);
     let clock = |door: usize| drill.fleet.routers[door].clock.as_ref().unwrap();
@@ -74,11 +74,8 @@ fn clocks_are_days_apart_and_jump() {
     drill.wait_for_clocks([-3 * DAY, 10 * DAY, 0], [-DAY, -5 * HOUR]);
     drill.hold(plan.ttl * 2);
     let lapse = drill.lapse(0, 0, Process::crash);
-    drill.saw(format!("killed registrar: {}", lapse.told()));
     lapse.assert_in_time(plan.ttl);
     drill.announce(0, 0);
     drill.fleet.wait_for_everybody().unwrap();
-    let count = drill.end();
-    assert_eq!(count.failed_posts, Vec::<String>::new());
-    assert_eq!(count.broken, Vec::<String>::new());
+    drill.end_unnoticed();
 }

@@ -5,21 +5,15 @@ use std::time::{Duration, Instant};
 use harness::clients::crowd::Plan;
 use harness::edge::fleet::FleetPlan;
 
-use super::{Drill, seconds};
+use super::Drill;
 
 #[test]
 fn a_worker_is_killed_and_comes_back() {
-    let mut drill = Drill::begin("a worker is killed", &FleetPlan::default());
-    let since = Instant::now();
+    let mut drill = Drill::begin(&FleetPlan::default());
     drill.fleet.tenants[0].workers[1].crash_nginx();
-    let took = drill.wait_for_departure(0, 1, since);
-    drill.saw(format!("withdrawn after {}", seconds(took)));
-    // Well before its time to live is over: the registrar has noticed.
-    let since = Instant::now();
+    drill.wait_for_departure(0, 1);
     drill.fleet.tenants[0].workers[1].start_nginx().unwrap();
     drill.fleet.wait_for_everybody().unwrap();
-    let took = since.elapsed();
-    drill.saw(format!("announced {} after restart", seconds(took)));
     drill.end();
 }
 
@@ -29,21 +23,17 @@ const PATIENT: Duration = Duration::from_secs(20);
 
 #[test]
 fn the_host_of_a_worker_dies_and_comes_back() {
-    let mut drill = Drill::begin_with("a worker's host dies", &FleetPlan::default(), |clients| {
-        Plan {
-            silence: PATIENT,
-            ..clients
-        }
+    let mut drill = Drill::begin_with(&FleetPlan::default(), |clients| Plan {
+        silence: PATIENT,
+        ..clients
     });
     let streams = drill.fleet.streams(0).start();
     streams.wait_for(50).unwrap();
     // Routers have connections to it, with and without a request on them; nobody closes them.
-    let since = Instant::now();
     let host = drill.fleet.tenants[0].workers[1].host.clone();
     drill.fleet.network.unplug(&host).unwrap();
     drill.fleet.tenants[0].workers[1].crash();
-    let took = drill.wait_for_departure(0, 1, since);
-    drill.saw(format!("routes expired after {}", seconds(took)));
+    drill.wait_for_departure(0, 1);
     streams.wait_for(50).unwrap();
     drill.load.wait_for_calm(20).unwrap();
 
@@ -53,12 +43,6 @@ fn the_host_of_a_worker_dies_and_comes_back() {
     drill.fleet.wait_for_everybody().unwrap();
     streams.wait_for(50).unwrap();
     let streams = streams.finish();
-    drill.saw(format!(
-        "{} HTTP/2 GETs, {} failed, slowest {}",
-        streams.answered,
-        streams.failed.len(),
-        seconds(streams.slowest)
-    ));
     let count = drill.end();
     assert_eq!(streams.failed, Vec::<String>::new());
     // No client had to help itself.
@@ -70,14 +54,10 @@ fn the_host_of_a_worker_dies_and_comes_back() {
 
 #[test]
 fn a_router_is_killed_and_comes_back() {
-    let mut drill = Drill::begin("a router is killed", &FleetPlan::default());
+    let mut drill = Drill::begin(&FleetPlan::default());
     drill.fleet.routers[1].crash();
     // Registrars go on with the others, and what they announced stays.
-    drill.withdraw(0, 1);
-    let without = drill.fleet.tenants[0].without(1);
-    drill.fleet.wait_for_endpoints(0, &without).unwrap();
-    drill.announce(0, 1);
-    drill.fleet.wait_for_everybody().unwrap();
+    drill.withdraw_and_announce();
     drill.load.wait_for_calm(20).unwrap();
     drill.fleet.routers[1].start().unwrap();
     drill.wait_until_connected(1, true);

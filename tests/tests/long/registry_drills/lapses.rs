@@ -9,7 +9,7 @@ use harness::stopwatch::Stopwatch;
 use harness::wait;
 use nix::sys::signal::Signal;
 
-use super::{Drill, LATE, alone, seconds};
+use super::{Drill, LATE, alone};
 
 /// How something lapsed, counted from the last renewal that was accepted.
 #[derive(Debug)]
@@ -70,8 +70,7 @@ impl Drill {
         })
         .unwrap();
         let stalled = watch.stalled();
-        let without = self.fleet.tenants[tenant].without(worker);
-        self.fleet.wait_for_endpoints(tenant, &without).unwrap();
+        self.wait_for_departure(tenant, worker);
         Lapse {
             first: gone.into_iter().flatten().min().unwrap(),
             last,
@@ -92,50 +91,29 @@ impl Lapse {
             "too late: {self:?}"
         );
     }
-
-    pub(super) fn told(&self) -> String {
-        let last = format!("expired {} after the last renewal", seconds(self.last));
-        match self.bare {
-            Some(bare) => format!("{last}, reference lease after {}", seconds(bare)),
-            None => last,
-        }
-    }
 }
 
 #[test]
 fn a_registrar_is_killed_and_another_is_paused() {
-    registrars_fail(
-        "a registrar is killed, another paused",
-        &FleetPlan::default(),
-    );
+    registrars_fail(&FleetPlan::default());
 }
 
 #[test]
 fn a_registrar_of_a_single_router_is_killed_and_another_is_paused() {
-    registrars_fail(
-        "single router: a registrar is killed, another paused",
-        &alone(),
-    );
+    registrars_fail(&alone());
 }
 
-fn registrars_fail(name: &'static str, plan: &FleetPlan) {
-    let mut drill = Drill::begin(name, plan);
+fn registrars_fail(plan: &FleetPlan) {
+    let mut drill = Drill::begin(plan);
     let lapse = drill.lapse(0, 1, Process::crash);
-    drill.saw(format!("killed: {}", lapse.told()));
     lapse.assert_in_time(plan.ttl);
     drill.announce(0, 1);
     drill.fleet.wait_for_everybody().unwrap();
 
     let lapse = drill.lapse(1, 0, |it| it.signal(Signal::SIGSTOP));
-    drill.saw(format!("paused: {}", lapse.told()));
     lapse.assert_in_time(plan.ttl);
-    let since = Instant::now();
     let worker = &mut drill.fleet.tenants[1].workers[0];
     worker.registrar().unwrap().signal(Signal::SIGCONT);
     drill.fleet.wait_for_everybody().unwrap();
-    let took = since.elapsed();
-    drill.saw(format!("announced {} after resuming", seconds(took)));
-    let count = drill.end();
-    assert_eq!(count.failed_posts, Vec::<String>::new());
-    assert_eq!(count.broken, Vec::<String>::new());
+    drill.end_unnoticed();
 }

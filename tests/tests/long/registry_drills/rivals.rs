@@ -14,19 +14,19 @@ use super::{Drill, alone};
 
 #[test]
 fn two_tenants_claim_one_name() {
-    a_rival_comes("two tenants claim one name", FleetPlan::default());
+    a_rival_comes(FleetPlan::default());
 }
 
 #[test]
 fn two_tenants_of_a_single_router_claim_one_name() {
-    a_rival_comes("single router: two tenants claim one name", alone());
+    a_rival_comes(alone());
 }
 
-fn a_rival_comes(name: &'static str, mut plan: FleetPlan) {
+fn a_rival_comes(mut plan: FleetPlan) {
     // The operator let both use it: who comes first has it.
     plan.tenants.truncate(1);
     plan.tenants[0].shared_zone = true;
-    let mut drill = Drill::begin(name, &plan);
+    let mut drill = Drill::begin(&plan);
     let rival = TenantPlan {
         name: "rival",
         shared_zone: true,
@@ -150,10 +150,9 @@ fn race(fleet: &Fleet, racers: &[Racer], round: usize) -> Vec<(&'static str, Ans
 fn tenants_claim_one_name_at_the_same_moment_at_all_routers() {
     let mut plan = FleetPlan::default();
     plan.tenants.truncate(1);
-    let mut drill = Drill::begin("tenants race for one name at all routers", &plan);
+    let mut drill = Drill::begin(&plan);
     let racers = racers(&drill.fleet);
     let ours = drill.fleet.routers[0].table().unwrap();
-    let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
     for round in 0..ROUNDS {
         let answers = race(&drill.fleet, &racers, round);
         let winners: Vec<usize> = (0..racers.len())
@@ -167,7 +166,6 @@ fn tenants_claim_one_name_at_the_same_moment_at_all_routers() {
             .filter(|(_, it)| !(200..300).contains(&it.status))
         {
             assert_eq!(answer.status, 409, "round {round}: {answers:?}");
-            *reasons.entry(answer.reason().to_owned()).or_default() += 1;
         }
         let mut expected = ours.clone();
         let endpoints = BTreeSet::from([racers[winner].endpoint]);
@@ -191,13 +189,5 @@ fn tenants_claim_one_name_at_the_same_moment_at_all_routers() {
             .unwrap();
         }
     }
-    drill.saw(format!(
-        "{ROUNDS} rounds of {RACERS} tenants, one winner each; rejections: {}",
-        reasons
-            .iter()
-            .map(|(reason, count)| format!("{reason} {count}"))
-            .collect::<Vec<_>>()
-            .join(", ")
-    ));
     drill.end();
 }

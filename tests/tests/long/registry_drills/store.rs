@@ -6,13 +6,12 @@ use harness::clients::crowd::Plan;
 use harness::edge::fleet::{Fleet, FleetPlan};
 use harness::wait;
 
-use super::{Drill, seconds};
+use super::Drill;
 
 #[test]
 fn the_leader_of_etcd_is_killed() {
-    let mut drill = Drill::begin("the etcd leader is killed", &FleetPlan::default());
+    let mut drill = Drill::begin(&FleetPlan::default());
     let leader = drill.fleet.cluster().leader().unwrap();
-    let since = Instant::now();
     drill.fleet.cluster().kill(leader);
     // The next one takes changes, and every router hears of them.
     drill.fleet.cluster().leader().unwrap();
@@ -20,24 +19,16 @@ fn the_leader_of_etcd_is_killed() {
         (0..3).all(|router| matches!(drill.put(router).0, 200 | 201))
     })
     .unwrap();
-    let took = since.elapsed();
-    drill.saw(format!("writes resumed after {}", seconds(took)));
-    drill.withdraw(0, 1);
-    let without = drill.fleet.tenants[0].without(1);
-    drill.fleet.wait_for_endpoints(0, &without).unwrap();
-    drill.announce(0, 1);
-    drill.fleet.wait_for_everybody().unwrap();
+    drill.withdraw_and_announce();
     drill.fleet.cluster().restart(leader).unwrap();
     drill.fleet.cluster().wait_healthy().unwrap();
     drill.hold(drill.fleet.ttl * 2);
-    let count = drill.end();
-    assert_eq!(count.failed_posts, Vec::<String>::new());
-    assert_eq!(count.broken, Vec::<String>::new());
+    drill.end_unnoticed();
 }
 
 #[test]
 fn the_majority_of_etcd_is_gone_and_comes_back() {
-    let mut drill = Drill::begin("two of three etcd members are down", &FleetPlan::default());
+    let mut drill = Drill::begin(&FleetPlan::default());
     let leader = drill.fleet.cluster().leader().unwrap();
     let gone = [leader, (leader + 1) % 3];
     for member in gone {
@@ -50,7 +41,6 @@ fn the_majority_of_etcd_is_gone_and_comes_back() {
     }
     // Nobody can renew, and nothing may lapse: nobody can know that it has.
     drill.hold(drill.fleet.ttl * 2);
-    let since = Instant::now();
     for member in gone {
         drill.fleet.cluster().restart(member).unwrap();
     }
@@ -59,34 +49,20 @@ fn the_majority_of_etcd_is_gone_and_comes_back() {
         (0..3).all(|router| matches!(drill.put(router).0, 200 | 201))
     })
     .unwrap();
-    let took = since.elapsed();
-    drill.saw(format!(
-        "writes resumed {} after quorum returned",
-        seconds(took)
-    ));
     for router in 0..3 {
         drill.wait_until_connected(router, true);
     }
     // Registrars are back within the time that their announcements still have.
     drill.hold(drill.fleet.ttl * 2);
-    drill.withdraw(0, 1);
-    let without = drill.fleet.tenants[0].without(1);
-    drill.fleet.wait_for_endpoints(0, &without).unwrap();
-    drill.announce(0, 1);
-    drill.fleet.wait_for_everybody().unwrap();
-    let count = drill.end();
-    assert_eq!(count.failed_posts, Vec::<String>::new());
-    assert_eq!(count.broken, Vec::<String>::new());
+    drill.withdraw_and_announce();
+    drill.end_unnoticed();
 }
 
 #[test]
 fn a_router_is_cut_off_from_etcd_and_restarted_meanwhile() {
-    let mut drill = Drill::begin("a router is cut off from etcd", &FleetPlan::default());
-    let since = Instant::now();
+    let mut drill = Drill::begin(&FleetPlan::default());
     drill.fleet.cut_off(0).unwrap();
     drill.wait_until_connected(0, false);
-    let took = since.elapsed();
-    drill.saw(format!("reported after {}", seconds(took)));
     // The others go on; this one keeps what it knew.
     let (everybody, without) = (
         drill.fleet.tenants[0].endpoints(),
@@ -119,18 +95,11 @@ fn a_router_is_cut_off_from_etcd_and_restarted_meanwhile() {
     assert_eq!(from_disk.failed_gets, Vec::<String>::new());
     assert_eq!(from_disk.failed_posts, Vec::<String>::new());
     assert_eq!(from_disk.answers.len(), 2, "{from_disk:?}");
-    drill.saw(format!(
-        "{} responses served from the disk cache",
-        from_disk.requests()
-    ));
 
-    let since = Instant::now();
     drill.fleet.heal(0).unwrap();
     drill.wait_until_connected(0, true);
     let door = &drill.fleet.routers[0];
     drill.fleet.wait_at(door, 0, &without).unwrap();
-    let took = since.elapsed();
-    drill.saw(format!("caught up {} after reconnecting", seconds(took)));
     drill.announce(0, 1);
     drill.fleet.wait_for_everybody().unwrap();
     drill.end();
