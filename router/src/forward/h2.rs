@@ -98,6 +98,7 @@ where
         ping: None,
         busy: true,
         marked_idle: true,
+        has_had_request: false,
         leaving: false,
         worker,
     };
@@ -136,6 +137,7 @@ struct Session<C: AsyncRead + AsyncWrite + Unpin> {
     busy: bool,
     /// Whether the timer says that the connection may be evicted.
     marked_idle: bool,
+    has_had_request: bool,
     leaving: bool,
     worker: Rc<Worker>,
 }
@@ -189,7 +191,7 @@ impl Drop for Open {
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.worker.is_draining() {
+        if self.worker.drains(self.has_had_request) {
             self.leave();
         }
         if let Some(sanction) = self.streams.cancellations.sanction(self.timer.now()) {
@@ -306,6 +308,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 if std::mem::take(&mut self.marked_idle) {
                     self.timer.mark_busy();
                 }
+                self.has_had_request = true;
                 self.streams.paths.restore(&mut request);
                 let client = Rc::clone(&self.client);
                 let worker = Rc::clone(&self.worker);

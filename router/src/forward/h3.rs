@@ -148,7 +148,7 @@ impl Session {
         }
         // Allow lists and limits use the address that the handshake proved. From a new one, the client must shake hands again.
         let has_moved = self.driver.connection.remote_address().ip() != client.peer.ip();
-        if worker.is_draining() || has_moved || sanction.is_some() {
+        if worker.drains(self.next_stream > 0) || has_moved || sanction.is_some() {
             self.leave();
         }
         if sanction == Some(Sanction::Close) {

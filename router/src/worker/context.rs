@@ -124,6 +124,12 @@ impl Worker {
         self.draining.get()
     }
 
+    /// Whether a multiplexed connection is sent GOAWAY. One without a request yet first gets as much time as an idle HTTP/1
+    /// connection, because its client could not send that request afterwards, and might not retry it.
+    pub(crate) fn drains(&self, has_had_request: bool) -> bool {
+        self.is_draining() && (has_had_request || self.closes_idle())
+    }
+
     /// From now on connections end with the request they are in.
     pub(crate) fn begin_drain(&self) {
         self.draining.set(true);

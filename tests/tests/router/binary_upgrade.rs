@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use harness::clients::any::Version;
+use harness::clients::any::{Client, Version};
 use harness::clients::http1::Connection;
 use harness::clients::load::Load;
-use harness::clients::websocket;
+use harness::clients::{http2, websocket};
 use harness::edge::router::tool;
 use harness::edge::upgradable::{Upgradable, is_running};
 use harness::edge::{Edge, HOST, Upstream, route_file};
@@ -21,6 +21,7 @@ use crate::every_protocol::{edge_for_all, for_every_protocol};
 
 for_every_protocol! {
     twenty_upgrades_under_load_lose_no_request_and_cut_no_websocket,
+    a_client_that_has_just_connected_gets_its_first_response,
     after_a_failed_upgrade_the_old_process_serves_and_says_why,
 }
 
@@ -137,6 +138,26 @@ fn twenty_upgrades_under_load_lose_no_request_and_cut_no_websocket(version: Vers
     }
     assert!(router.first.process.ended().unwrap().success());
     assert_eq!(router.first.metric("router_workers ").unwrap(), 3);
+}
+
+/// A client retries at most once, and a browser may not retry at all on a new connection.
+fn a_client_that_has_just_connected_gets_its_first_response(version: Version) {
+    let (mut edge, _backend, _echo) = edge("upgrade-first");
+    edge.more = "timeouts: {drain: 10m}\n".into();
+    edge.workers = 1;
+    let mut router = Upgradable::start(&edge).unwrap();
+    let (tls, url) = (version.tls(&edge.ca), format!("https://{HOST}/"));
+    http2::run(async {
+        let mut new = Client::open(&tls, edge.https[0], HOST).await?;
+        let mut used = Client::open(&tls, edge.https[0], HOST).await?;
+        used.get(&url).await?;
+        router.upgrade()?;
+        // The old process has begun to drain once it turns this connection away.
+        while used.get(&url).await.is_ok() {}
+        assert_eq!(new.get(&url).await?.status(), 200);
+        Ok(())
+    })
+    .unwrap();
 }
 
 #[test]
