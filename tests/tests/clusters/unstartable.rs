@@ -8,13 +8,16 @@ use harness::cluster::provisioned::{ClusterPlan, Site};
 use harness::program;
 use harness::tool::Tool;
 
-const BUILD: &str = "
+/// Each binary gets the provisioner's note, which declares its release.
+const BUILD: &str = r#"
     echo 'int f(void) { return 0; }' >f.c
-    echo 'int f(void); int main(void) { return f(); }' >main.c
+    objcopy --output-target binary --only-section .note.gatehouse provisioner note
+    printf '%s\n' 'asm(".section .note.gatehouse, \"a\", @note; .balign 4; .incbin \"note\"; .previous");' >main.c
+    echo 'int f(void); int main(void) { return f(); }' >>main.c
     echo 'GLIBC_2.99 { f; };' >versions
     cc -shared f.c -Wl,-soname,libm.so.6,--version-script,versions -o newer.so && cc main.c newer.so -o nodeguard
     cc -shared f.c -Wl,-soname,libabsent.so.1 -o absent.so && cc main.c absent.so -o router
-    cc main.c f.c -Wl,--dynamic-linker,/lib/ld-other.so.1 -o provisioner-agent";
+    cc main.c f.c -Wl,--dynamic-linker,/lib/ld-other.so.1 -o provisioner-agent"#;
 
 #[test]
 fn a_binary_that_cannot_start_is_named_before_any_change() {
@@ -22,16 +25,16 @@ fn a_binary_that_cannot_start_is_named_before_any_change() {
     let mut site = Site::start("unstartable", &["m1", "w1"], bundle.folder()).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let binaries = directory.path();
-    Tool::new("sh")
-        .args(["-ec", BUILD])
-        .folder(binaries)
-        .succeed()
-        .unwrap();
     symlink(
         program::binary("provisioner").unwrap(),
         binaries.join("provisioner"),
     )
     .unwrap();
+    Tool::new("sh")
+        .args(["-ec", BUILD])
+        .folder(binaries)
+        .succeed()
+        .unwrap();
     site.use_release(binaries).unwrap();
     let manifest = site.bundle.join("bundle.json");
     let text = fs::read_to_string(&manifest).unwrap();

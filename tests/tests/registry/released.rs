@@ -49,12 +49,27 @@ async fn stores(commit: &str) -> [Listing; 2] {
     [embedded(commit).await, etcd(commit, "registry/etcd.json")]
 }
 
+/// Every value of the stored route must be written again, under the name that it has in the newest format.
+fn assert_route_is_whole(key: &str, stored: &Value) {
+    let mut current = json!({"format": 4});
+    for (name, value) in stored.as_object().unwrap() {
+        match name.as_str() {
+            "format" => {}
+            "endpoints" | "mutual_tls_endpoints" => current["restricted_endpoints"] = value.clone(),
+            "allow" if stored["format"] != 4 => current["policy"]["allow"] = value.clone(),
+            _ => current[name] = value.clone(),
+        }
+    }
+    let written = json!(serde_json::from_value::<RouteSource>(stored.clone()).unwrap());
+    released::assert_kept(key, &current, &written);
+}
+
 /// Reads each record whole, and checks that the view has this many routes and at least the `expected` values.
 fn check(listing: Listing, route_count: usize, expected: &Value) {
     for KeyValue { key, value, .. } in &listing.entries {
         let stored = &serde_json::from_slice(value).unwrap_or_default();
         match Key::parse(key).expect(key) {
-            Key::Route { .. } => _ = read_whole::<RouteSource>(key, stored),
+            Key::Route { .. } => assert_route_is_whole(key, stored),
             Key::Instance { .. } => _ = read_whole::<Instance>(key, stored),
             Key::Zone { .. } => _ = read_whole::<Zone>(key, stored),
             Key::ReleasedPort(_) => _ = read_whole::<ReleasedPort>(key, stored),
