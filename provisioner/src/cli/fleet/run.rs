@@ -136,10 +136,9 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
             false => Vec::new(),
         },
     };
-    // A broker of an earlier version does not list them.
     let selection = BindingSelection::Cluster(target.name.clone(), None);
-    let bindings = needs_store.then(|| client.bindings(&selection).ok());
-    let bindings = bindings.flatten().unwrap_or_default();
+    let bindings = needs_store.then(|| client.bindings(&selection));
+    let bindings = bindings.transpose()?.unwrap_or_default();
     let ordered = Ordered {
         bindings: bindings
             .into_iter()

@@ -34,7 +34,7 @@ pub(super) enum Message {
     Hello {
         pid: u32,
         version: String,
-        #[serde(default)]
+        /// Always true. The previous release passes its UDP sockets only if it reads this.
         takes_udp: bool,
         #[serde(default)]
         takes_recent_requests: bool,
@@ -42,10 +42,8 @@ pub(super) enum Message {
     Offer {
         /// The route files and certificate chains that the old process serves.
         served: BTreeSet<String>,
-        #[serde(default)]
         draining: Draining,
         /// If there are any, as many UDP sockets follow this message.
-        #[serde(default)]
         udp_owners: Vec<Option<Process>>,
         /// A socket for the tenants' recent requests follows those.
         #[serde(default)]
@@ -53,7 +51,6 @@ pub(super) enum Message {
     },
     Prepared,
     Released {
-        #[serde(default)]
         usage: Vec<Used>,
     },
     Ready,
@@ -195,7 +192,7 @@ mod tests {
     #[test]
     fn a_message_survives_a_timeout_and_may_have_fields_of_a_newer_version() {
         let (mut old, mut new) = pair();
-        let line = b"{\"message\":\"hello\",\"pid\":7,\"version\":\"9\",\"newer\":true}\n";
+        let line = b"{\"message\":\"hello\",\"pid\":7,\"version\":\"9\",\"takes_udp\":true,\"newer\":true}\n";
         new.stream.write_all(&line[..20]).unwrap();
         assert_eq!(old.receive().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         new.stream.write_all(&line[20..]).unwrap();
@@ -205,20 +202,9 @@ mod tests {
             Message::Hello {
                 pid: 7,
                 version,
-                takes_udp: false,
+                takes_udp: true,
                 takes_recent_requests: false,
             }
         );
-    }
-
-    #[test]
-    fn versions_with_and_without_usage_understand_each_other() {
-        let read = |text: &str| serde_json::from_str::<Message>(text).unwrap();
-        assert_eq!(
-            read(r#"{"message": "released"}"#),
-            Message::Released { usage: Vec::new() }
-        );
-        // An older version reads `Released` as this one reads `Done`.
-        assert_eq!(read(r#"{"message": "done", "usage": [{}]}"#), Message::Done);
     }
 }

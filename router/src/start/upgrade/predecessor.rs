@@ -44,7 +44,6 @@ pub(in crate::start) struct Upgrader {
 struct Greeting {
     pid: u32,
     version: String,
-    takes_udp: bool,
     takes_recent_requests: bool,
 }
 
@@ -87,14 +86,9 @@ impl Upgrader {
         let Greeting {
             pid,
             version,
-            takes_udp,
             takes_recent_requests,
         } = attempt.greet()?;
-        let udp = if takes_udp {
-            self.listeners.udp.hand_over()?
-        } else {
-            Vec::new()
-        };
+        let udp = self.listeners.udp.hand_over()?;
         let (udp, udp_owners): (Vec<_>, _) = udp.into_iter().unzip();
         let (draining, surplus) = self.draining.with_this_process();
         let offer = Message::Offer {
@@ -183,8 +177,8 @@ impl<'a> Attempt<'a> {
         let Message::Hello {
             pid,
             version,
-            takes_udp,
             takes_recent_requests,
+            ..
         } = self.receive()?
         else {
             bail!("the new process did not start with a greeting");
@@ -198,7 +192,6 @@ impl<'a> Attempt<'a> {
         Ok(Greeting {
             pid,
             version,
-            takes_udp,
             takes_recent_requests,
         })
     }

@@ -106,17 +106,8 @@ impl Door {
     /// # Errors
     /// If it does not.
     pub fn start(&mut self) -> Result<()> {
-        self.start_binary(&crate::program::binary("router")?)
-    }
-
-    /// The same with another binary, such as an earlier release's.
-    ///
-    /// # Errors
-    /// As [`Door::start`].
-    pub fn start_binary(&mut self, binary: &Path) -> Result<()> {
         let namespace = Some(&self.host.namespace);
-        let mut command = std::process::Command::new(binary);
-        command.args(Router::command(&self.configuration())?.get_args());
+        let command = Router::command(&self.configuration())?;
         let process = match &self.clock {
             Some(clock) => clock.start("router", command, namespace, &self.folder)?,
             None => Process::start("router", command, namespace, &self.folder)?,
