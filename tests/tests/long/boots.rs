@@ -93,7 +93,7 @@ impl Scene {
     fn endure(&self, what: &str) {
         self.guarded.wait_for_frames(FRAMES).unwrap();
         let counts = self.counts();
-        println!("{what}: {}", told(&counts, self));
+        println!("{what}: {counts:?}");
         self.assert_shut(&counts);
     }
 
@@ -105,26 +105,6 @@ impl Scene {
         assert_eq!(counts.stranger_through, 0, "{counts:?}");
         assert_eq!(self.answers(), 0, "replies to the untrusted source");
     }
-}
-
-/// Counts in one line.
-fn told(counts: &Counts, scene: &Scene) -> String {
-    let (_, status) = scene.guarded.status().unwrap();
-    let dropped = |plane: &str| drops(&status, plane);
-    format!(
-        "{} frames came to the device; nftables saw {} of the stranger and {} of the peer; \
-         dropped {} (nftables) and {} (bpf); through: {} of the stranger, {} of the peer, {} to \
-         open ports; answers to the stranger: {}",
-        counts.frames,
-        counts.stranger_arrived,
-        counts.peer_arrived,
-        dropped("nftables"),
-        dropped("bpf"),
-        counts.stranger_through,
-        counts.peer_through,
-        counts.open_through,
-        scene.answers(),
-    )
 }
 
 fn drops(status: &Value, plane: &str) -> u64 {
@@ -474,7 +454,6 @@ fn wait_for_a_hole(scene: &Scene) {
             && scene.answers() > answers
     })
     .unwrap();
-    println!("open: {}", told(&scene.counts(), scene));
 }
 
 #[test]

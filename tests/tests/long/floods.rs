@@ -1,6 +1,8 @@
 //! Nothing gets through while a guard changes, ends, begins or is tampered with, under a flood; and a
 //! peer loses nothing. Needs root, for network namespaces.
 
+mod table;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
@@ -23,12 +25,12 @@ use nodeguard::load::load;
 fn nothing_passes_while_policies_are_replaced() {
     for bpf in ["off", "tcx"] {
         let mut range = Range::guarded("flood-replace", bpf).unwrap();
-        let what = format!("100 policies, bpf: {bpf}");
+        let what = format!("200 policies, bpf: {bpf}");
         range.hold(&what, &[Must::SparePeer], |scene| {
             let guard = &mut scene.guard;
             let spare = guard.files.peers.last().unwrap().clone();
             let mut replaced = 0;
-            for number in 1..=50 {
+            for number in 1..=100 {
                 // Other rules replace the table, other ports and peers change its sets.
                 guard.files.extra_ports = vec![9000 + number];
                 guard.files.more = format!("reverse_path: {}\n", number % 2 == 0);
@@ -45,7 +47,7 @@ fn nothing_passes_while_policies_are_replaced() {
             }
             let log = guard.log();
             for done in ["\"Replaced\"", "\"Elements"] {
-                assert!(log.matches(done).count() >= 50, "{done}: {log}");
+                assert!(log.matches(done).count() >= 100, "{done}: {log}");
             }
             replaced
         });

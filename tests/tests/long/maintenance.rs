@@ -1,4 +1,4 @@
-//! A rolling reboot of three masters and two workers while people use them. Needs root.
+//! A rolling reboot of three masters and two workers while people use them, and then the repairs of etcd. Needs root.
 
 use std::time::Duration;
 
@@ -6,13 +6,14 @@ use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Site, shop};
 use harness::wait;
 
+use crate::operations::etcd;
 use crate::provision;
 
 const PATCH: &str =
     "maintenance: {command: [sh, -ec, 'f=/run/reboot-required; ! cat /broken && touch ${f}']}\n";
 
 #[test]
-fn hosts_reboot_one_at_a_time_and_no_request_fails() {
+fn hosts_reboot_one_at_a_time_and_etcd_is_repaired() {
     let bundle = Bundle::current().unwrap();
     let mut site = Site::start(
         "maintenance",
@@ -57,6 +58,8 @@ fn hosts_reboot_one_at_a_time_and_no_request_fails() {
     });
     assert_eq!(noticed.unwrap().unanswered, [""; 0]);
     site.settled().unwrap();
+    etcd::the_founder_rejoins(&site);
+    etcd::a_full_database_is_reported_and_recovered(&site);
     site.verify().unwrap();
 }
 

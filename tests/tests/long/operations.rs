@@ -6,8 +6,10 @@
 
 pub(crate) mod addons;
 pub(crate) mod admission;
+pub(crate) mod canary;
 pub(crate) mod certificates;
 pub(crate) mod changes;
+pub(crate) mod etcd;
 pub(crate) mod gateway;
 pub(crate) mod isolation;
 pub(crate) mod masters;

@@ -1,4 +1,5 @@
-//! A running cluster switches from mutual TLS to passthrough and back, and gets an allow list for its API. Needs root.
+//! A running cluster switches from mutual TLS to passthrough and back, and gets an allow list for its API. Then its ingress breaks.
+//! Needs root.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -105,4 +106,5 @@ fn kubectl_and_applications_work_through_passthrough_routes() {
     let status = site.provision(&["status"], 0).unwrap().stdout;
     assert!(!status.contains("mutual TLS"), "{status}");
     checks.run(|| assert_eq!(verify(&site), ["exec", "logs"]));
+    crate::operations::canary::an_ingress_that_fails_requests_or_admits_anybody_is_unhealthy(&site);
 }

@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
@@ -63,10 +63,8 @@ struct Flooded<T> {
     sent: u64,
     /// Those of them to an address that the worker has all the time.
     aimed: u64,
-    took: Duration,
     /// Blocks that the peer sent and got back.
     echoed: u64,
-    slowest: Duration,
 }
 
 impl Range {
@@ -219,7 +217,6 @@ impl Range {
         });
         let (stop, hush) = (AtomicBool::new(false), AtomicBool::new(false));
         let (sent, aimed) = (AtomicU64::new(0), AtomicU64::new(0));
-        let began = Instant::now();
         std::thread::scope(|scope| {
             let flooder = scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
@@ -241,20 +238,17 @@ impl Range {
                 .expect("the flood goes on");
                 result
             }));
-            let took = began.elapsed();
             hush.store(true, Ordering::Relaxed);
             let talked = peer.join();
             stop.store(true, Ordering::Relaxed);
             flooder.join().expect("whoever floods does not panic");
             let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            let (echoed, slowest) = talked.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let echoed = talked.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             Flooded {
                 result,
                 sent: sent.load(Ordering::Relaxed),
                 aimed: aimed.load(Ordering::Relaxed),
-                took,
                 echoed,
-                slowest,
             }
         })
     }
@@ -280,19 +274,9 @@ impl Range {
             (Some(before), Some(after)) => Some(after[plane].saturating_sub(before[plane])),
             _ => None,
         });
-        let number = |count: Option<u64>| count.map_or("-".to_owned(), |it| it.to_string());
         println!(
-            "{what}: {} changes, {} sent ({} to the node's own addresses), {} dropped by BPF, \
-             {} by nftables, {through} through, {:.1} s; peer: {peer:?} packets sent, before nftables, delivered; {} blocks echoed, the \
-             slowest in {:?}; {lost} lost by the machine",
-            flooded.result,
-            flooded.sent,
-            flooded.aimed,
-            number(by_bpf),
-            number(by_nftables),
-            flooded.took.as_secs_f64(),
-            flooded.echoed,
-            flooded.slowest,
+            "{what}: {} changes, {} frames",
+            flooded.result, flooded.sent
         );
         assert_eq!(through, 0, "{what}: strangers got through");
         assert!(flooded.sent >= FRAMES, "{what}: {} sent", flooded.sent);
@@ -362,9 +346,9 @@ impl Range {
 }
 
 /// Sends blocks over each connection, and over a new one now and then, and gets them back, until told
-/// to hush. How many, and how long the slowest took.
-fn talk(mut streams: [TcpStream; 2], hush: &AtomicBool) -> (u64, Duration) {
-    let (mut echoed, mut slowest, mut state) = (0, Duration::ZERO, 1_u64);
+/// to hush. Returns their number.
+fn talk(mut streams: [TcpStream; 2], hush: &AtomicBool) -> u64 {
+    let (mut echoed, mut state) = (0, 1_u64);
     for stream in &streams {
         stream.set_nodelay(true).expect("a TCP socket");
         stream
@@ -383,17 +367,15 @@ fn talk(mut streams: [TcpStream; 2], hush: &AtomicBool) -> (u64, Duration) {
             .take(1200)
             .collect();
             let mut back = vec![0; block.len()];
-            let began = Instant::now();
             stream.write_all(&block).expect("the peer sends");
             stream.read_exact(&mut back).expect("and gets it back");
             assert!(back == block, "what the peer sent came back otherwise");
-            slowest = slowest.max(began.elapsed());
             echoed += 1;
         }
         // A peer is no flood.
         std::thread::sleep(Duration::from_millis(2));
     }
-    (echoed, slowest)
+    echoed
 }
 
 /// The source of the n-th of its IPv4 packets: in `172.16.0.0/12`.

@@ -14,8 +14,9 @@ use harness::tool::Tool;
 use serde_json::json;
 
 use super::{ACME, Day, pods};
+use crate::operations::etcd;
 use crate::operations::isolation::are_requests_readable_on;
-use crate::{etcd, shell};
+use crate::shell;
 
 const CHECKS: &[fn(&GuardedCluster<'_>)] = &[
     no_pod_takes_over_a_port_of_the_host,

@@ -1,8 +1,6 @@
-//! etcd survives a lost data directory and a full database. Needs root.
+//! etcd survives a lost data directory and a full database, in a cluster with three masters.
 
-use harness::checks::Checks;
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::cluster::provisioned::Site;
 use harness::cluster::wait;
 
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
@@ -21,7 +19,9 @@ fn shell(site: &Site, host: &str, script: &str) -> String {
 }
 
 /// The founder loses its log while all members are stopped, and has old data directories already.
-fn the_founder_rejoins(site: &Site) {
+pub(crate) fn the_founder_rejoins(site: &Site) {
+    site.kubectl("m1", &["create", "configmap", "kept"])
+        .unwrap();
     for master in MASTERS {
         shell(site, master, "systemctl stop etcd");
     }
@@ -36,7 +36,7 @@ fn the_founder_rejoins(site: &Site) {
     shell(site, "m1", "ls /var/lib/etcd/data.before-*/member/snap/db");
 }
 
-fn a_full_database_is_reported_and_recovered(site: &Site) {
+pub(crate) fn a_full_database_is_reported_and_recovered(site: &Site) {
     let shrink = "mkdir /etc/systemd/system/etcd.service.d
         printf '[Service]\\nEnvironment=ETCD_QUOTA_BACKEND_BYTES=33554432\\n' >/etc/systemd/system/etcd.service.d/quota.conf
         systemctl daemon-reload; systemctl restart etcd";
@@ -55,18 +55,4 @@ fn a_full_database_is_reported_and_recovered(site: &Site) {
     })
     .unwrap();
     wait::until_ok("a healthy cluster", || site.provision(&["status"], 0)).unwrap();
-}
-
-#[test]
-fn etcd_survives_lost_data_and_a_full_database() {
-    let bundle = Bundle::current().unwrap();
-    let site = Site::start("etcd", &["m1", "m2", "m3", "w1"], bundle.folder()).unwrap();
-    site.write_cluster(&ClusterPlan::new(3, 1)).unwrap();
-    site.provision(&["apply", "--yes"], 0).unwrap();
-    site.kubectl("m1", &["create", "configmap", "kept"])
-        .unwrap();
-    let mut checks = Checks::default();
-    checks.run(|| the_founder_rejoins(&site));
-    checks.run(|| a_full_database_is_reported_and_recovered(&site));
-    site.verify().unwrap();
 }

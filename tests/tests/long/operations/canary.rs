@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use harness::cluster::bundle::Bundle;
-use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::cluster::provisioned::Site;
 use harness::cluster::wait;
 use serde_json::{Value, json};
 
@@ -25,25 +24,22 @@ fn wait_for_problem(site: &Site, text: &str, owner: &str) {
     assert_eq!(problem.unwrap()["owner"], owner);
 }
 
-#[test]
-fn an_ingress_that_fails_requests_or_admits_anybody_is_unhealthy() {
-    let bundle = Bundle::current().unwrap();
-    let site = Site::start("canary", &["m1", "w1"], bundle.folder()).unwrap();
-    let file = site.write_cluster(&ClusterPlan::new(1, 1)).unwrap();
-    site.apply().unwrap();
+/// Leaves the ingress broken.
+pub(crate) fn an_ingress_that_fails_requests_or_admits_anybody_is_unhealthy(site: &Site) {
+    let file = site.home.join("cluster.yaml");
     site.provision(&["status"], 0).unwrap();
 
     // A tenant's edit must not stop the upgrade of the fleet.
     let get = [&["get", "-o=jsonpath={.data.server-snippets}"], &CONFIG[..]].concat();
     let snippets = site.kubectl("m1", &get).unwrap();
-    configure(&site, "server-snippets", &json!("listen 8444 ssl;"));
-    wait_for_problem(&site, "admits a client that is no router", "tenant");
-    configure(&site, "server-snippets", &json!(snippets));
+    configure(site, "server-snippets", &json!("listen 8444 ssl;"));
+    wait_for_problem(site, "admits a client that is no router", "tenant");
+    configure(site, "server-snippets", &json!(snippets));
     wait::until_ok("a healthy cluster", || site.provision(&["status"], 0)).unwrap();
 
     let broken = "ingress_config: {f5: {server-snippets: 'return 500;'}}\n";
     fs::write(&file, fs::read_to_string(&file).unwrap() + broken).unwrap();
     // Whether `apply` notices it depends on when NGINX reloads.
     drop(site.apply());
-    wait_for_problem(&site, "fails a request for the Ingress", "operator");
+    wait_for_problem(site, "fails a request for the Ingress", "operator");
 }

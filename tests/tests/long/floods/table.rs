@@ -2,11 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use config::guard::Role;
 use harness::guard::flood::{Flood, Transport};
 use harness::guard::nftables::{drifted, exclusive, nft, script, with_nodes};
+use harness::guard::worker::range::strangers4;
 use harness::hosts::namespace::{Host, Network};
 use harness::wait;
 use nodeguard::compile::compile;
@@ -117,51 +117,9 @@ impl Scene {
     }
 }
 
-fn strangers(number: u32) -> IpAddr {
-    Ipv4Addr::from_bits(0xac10_0000 | number & 0xf_ffff).into()
-}
-
 /// The second host on a network.
 fn the_client(_: u32) -> IpAddr {
     Ipv4Addr::new(10, 77, 0, 2).into()
-}
-
-#[test]
-fn nothing_gets_through_while_the_table_is_replaced() {
-    let scene = Scene::new();
-    let mut guard = exclusive(&scene.guarded.namespace);
-    let node = scene.client_address();
-    let rulesets = [
-        with_nodes([[10, 1, 1, 1]]),
-        with_nodes([[10, 1, 1, 1], node]),
-    ];
-    guard.replace(&rulesets[0]).unwrap();
-    let began = Instant::now();
-    let (replaced, sent) = scene.under_flood(scene.syns(strangers), |sent| {
-        let mut replaced = 0;
-        loop {
-            for ruleset in &rulesets {
-                guard.replace(ruleset).unwrap();
-                replaced += 1;
-            }
-            let sent = sent.load(Ordering::Relaxed);
-            if replaced >= 100 && sent >= 1_300_000 || began.elapsed() > Duration::from_secs(90) {
-                break (replaced, sent);
-            }
-        }
-    });
-    let (arrived, passed) = scene.settled();
-    println!(
-        "{replaced} replacements in {:?}, {sent} sent, {arrived} arrived, {passed} passed",
-        began.elapsed()
-    );
-    assert!(replaced >= 100, "{replaced}");
-    assert!(arrived >= 1_000_000, "{arrived}");
-    assert_eq!(passed, 0);
-    // The counter behind the guard does count.
-    guard.remove().unwrap();
-    let (_, passed) = scene.send(&mut scene.syns(strangers), 64);
-    assert_eq!(passed, 64);
 }
 
 /// Between two chains of a hook a packet may be held up: by an interrupt, by a busy hypervisor, here by a chain of somebody
@@ -188,7 +146,7 @@ fn nothing_gets_through_that_is_held_up_while_the_table_is_replaced() {
     arrival.unwrap().base.as_mut().unwrap().priority = -110;
     let mut guard = exclusive(&scene.guarded.namespace);
     guard.replace(&late).unwrap();
-    let sent = scene.under_flood(scene.syns(strangers), |sent| {
+    let sent = scene.under_flood(scene.syns(strangers4), |sent| {
         for _ in 0..50 {
             guard.replace(&early).unwrap();
             guard.replace(&late).unwrap();
