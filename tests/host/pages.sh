@@ -10,7 +10,7 @@ collect_results() {
     export GATEHOUSE_RESULTS="$found"
 }
 
-provisioner_page() { cp "$found/provisioner-kubeadm-current.svg" docs/results/ && kubeadm_page >docs/results/provisioner.md; }
+provisioner_page() { kubeadm_page >docs/results/provisioner.md; }
 
 kubeadm_page() {
     cat <<'TEXT'
@@ -26,7 +26,7 @@ TEXT
 
 kubeadm is finished when all nodes are ready. By that point, `provisioner apply` has also set up etcd encryption, etcd authentication and
 the [node guards](../operator/clusters/firewall.md). It then installs DNS, the ingress controller and routes, and checks all hosts again. The rerun compares `apply` with
-`kubeadm upgrade apply` to the same version. The [timeline](provisioner-kubeadm-current.svg) shows one run.
+`kubeadm upgrade apply` to the same version.
 
 ## Method
 

@@ -34,6 +34,5 @@ pub mod servers;
 #[allow(unsafe_code)]
 mod spawn;
 pub mod stopwatch;
-pub mod timeline;
 pub mod tool;
 pub mod wait;

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use serde_json::json;
 
 use crate::cluster::bundle;
 use crate::cluster::images::Image;
 use crate::cluster::parts::{self, Parts};
 use crate::folder;
-use crate::timeline::Step;
 use crate::tool::Tool;
 
 const SCRIPT: &str = include_str!("kubeadm.sh");
@@ -91,7 +91,7 @@ impl Kubeadm {
         })
     }
 
-    /// Runs the script, in the place that `tool` is prepared for. Gives its steps.
+    /// Runs the script, in the place that `tool` is prepared for. Returns how long it took.
     ///
     /// # Errors
     /// If it fails.
@@ -100,27 +100,12 @@ impl Kubeadm {
         prepare: impl Fn(Tool) -> Tool,
         ssh_config: &Path,
         line: &[&str],
-    ) -> Result<Vec<Step>> {
+    ) -> Result<Duration> {
         fs::copy(ssh_config, self.folder.join("ssh_config"))?;
-        let steps = self.folder.join("steps");
-        folder::write(&steps, "")?;
         let script = Tool::new("bash").args(["kubeadm.sh"]).args(line);
+        let began = Instant::now();
         prepare(script.folder(&self.folder)).succeed()?;
-        let text = fs::read_to_string(&steps)?;
-        text.lines()
-            .map(|line| {
-                let words: Vec<&str> = line.split('\t').collect();
-                let [host, what, begins, ends] = words[..] else {
-                    bail!("no step: {line}");
-                };
-                Ok(Step {
-                    host: host.to_owned(),
-                    what: what.to_owned(),
-                    begins: begins.parse()?,
-                    ends: ends.parse()?,
-                })
-            })
-            .collect()
+        Ok(began.elapsed())
     }
 }
 

@@ -1,18 +1,11 @@
 #!/bin/bash
 # How somebody installs Kubernetes with kubeadm who loses no time: hosts are prepared at once, with programs and images from here.
 #     kubeadm.sh create MASTER WORKER | add MASTER WORKER | again MASTER | check MASTER
-# Hosts are addresses. `steps` gets a line for each step: host, what, when it began and ended.
+# Hosts are addresses.
 set -euo pipefail
 
 # With the cipher that the provisioner prefers.
 on() { ssh -F ssh_config -c aes256-gcm@openssh.com -l root "$@"; }
-
-step() {
-    local host=$1 what=$2 began=$EPOCHREALTIME
-    shift 2
-    "$@"
-    printf '%s\t%s\t%s\t%s\n' "$host" "$what" "$began" "$EPOCHREALTIME" >>steps
-}
 
 # Pods' networks are told apart by the last number of their host. By its default route kubeadm knows a host's address.
 unpack() {
@@ -26,8 +19,8 @@ load() {
 }
 
 prepare() {
-    step "$1" 'send programs and images' unpack "$1" "$2"
-    step "$1" 'load images' load "$1"
+    unpack "$1" "$2"
+    load "$1"
 }
 
 join() {
@@ -44,9 +37,9 @@ ready() { on "$1" 'kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for co
 
 take_in() {
     connect "$1" "$2" &
-    step "$2" 'kubeadm join' join "$1" "$2"
+    join "$1" "$2"
     wait $!
-    step "$1" 'wait until nodes are ready' ready "$1"
+    ready "$1"
 }
 
 case $1 in
@@ -54,14 +47,13 @@ case $1 in
         prepare "$2" master &
         prepare "$3" worker
         wait $!
-        step "$2" 'kubeadm init' on "$2" 'kubeadm init --config /etc/kubeadm.yaml --ignore-preflight-errors all --skip-phases addon/coredns'
+        on "$2" 'kubeadm init --config /etc/kubeadm.yaml --ignore-preflight-errors all --skip-phases addon/coredns'
         take_in "$2" "$3" ;;
     add)
         prepare "$3" worker
         take_in "$2" "$3" ;;
     again)
-        version=$(on "$2" kubeadm version -o short)
-        step "$2" 'kubeadm upgrade apply' on "$2" "kubeadm upgrade apply $version --yes --ignore-preflight-errors all" ;;
+        on "$2" "kubeadm upgrade apply \$(kubeadm version -o short) --yes --ignore-preflight-errors all" ;;
     check)
         on "$2" 'kubectl --kubeconfig /etc/kubernetes/admin.conf --namespace kube-system rollout status daemonset/kube-proxy --timeout 120s'
 esac
