@@ -1,6 +1,6 @@
 //! Workers, their hosts and routers fail.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::clients::crowd::Plan;
 use harness::edge::fleet::FleetPlan;

@@ -1,6 +1,6 @@
 //! Much fails at once: power cuts, and a member of etcd that does not come back.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::clients::crowd::Plan;
 use harness::edge::fleet::FleetPlan;

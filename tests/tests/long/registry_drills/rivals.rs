@@ -1,6 +1,6 @@
 //! Tenants that claim the same names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Barrier;
 
@@ -150,7 +150,7 @@ fn race(fleet: &Fleet, racers: &[Racer], round: usize) -> Vec<(&'static str, Ans
 fn tenants_claim_one_name_at_the_same_moment_at_all_routers() {
     let mut plan = FleetPlan::default();
     plan.tenants.truncate(1);
-    let mut drill = Drill::begin(&plan);
+    let drill = Drill::begin(&plan);
     let racers = racers(&drill.fleet);
     let ours = drill.fleet.routers[0].table().unwrap();
     for round in 0..ROUNDS {

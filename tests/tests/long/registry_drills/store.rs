@@ -1,7 +1,5 @@
 //! What routers rest on fails: etcd, and the way to it.
 
-use std::time::Instant;
-
 use harness::clients::crowd::Plan;
 use harness::edge::fleet::{Fleet, FleetPlan};
 use harness::wait;
