@@ -352,7 +352,11 @@ fn is_for_api(step: &Step) -> bool {
         "backup",
         "renewal",
     ];
-    step.phase_id.position() <= Phase::ControlPlane.position() && !installs(step, &LATER)
+    // It stays in the plan until the add-ons are applied, so this stage would never end. It still precedes the controllers.
+    let is_labelling = matches!(step.action, Action::LabelPrivilegedNamespaces { .. });
+    step.phase_id.position() <= Phase::ControlPlane.position()
+        && !installs(step, &LATER)
+        && !is_labelling
 }
 
 fn installs(step: &Step, names: &[&str]) -> bool {
