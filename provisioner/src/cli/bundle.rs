@@ -306,7 +306,13 @@ fn verify(args: &VerifyArgs) -> anyhow::Result<u8> {
     } else {
         output::print(&table(bundle.items()))?;
         output::complain(&told(&problems, bundle.items().len()));
-        output::warn(&advisories(bundle.items()));
+        let mut warnings = advisories(bundle.items());
+        warnings.extend(
+            bundle::ensure_installable(bundle.release())
+                .err()
+                .map(|it| it.to_string()),
+        );
+        output::warn(&warnings);
     }
     Ok(u8::from(!problems.is_empty()))
 }

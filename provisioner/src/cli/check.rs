@@ -16,6 +16,7 @@ use registry_client::{Credentials, Proof};
 
 use crate::host::remote::is_key_unknown;
 use crate::host::remote::key::KeyProblem;
+use crate::model::bundle::ensure_installable;
 use crate::model::{pki, recipients};
 use crate::operations::Wanted;
 use crate::service;
@@ -25,8 +26,12 @@ pub(super) fn cluster(file: &Path, spec: &ClusterSpec) -> Vec<String> {
     let mut lint = Lint::of::<ClusterSpec>(file);
     lint.files.extend(contents(spec));
     if lint.other_paths.is_empty() && spec.bundle.is_some() {
-        lint.files
-            .extend(Wanted::check_bundle(spec).err().map(|it| format!("{it:#}")));
+        lint.files.extend(
+            Wanted::check_bundle(spec)
+                .and_then(ensure_installable)
+                .err()
+                .map(|it| format!("{it:#}")),
+        );
     }
     lint.into_warnings()
 }

@@ -22,7 +22,7 @@ use std::fmt;
 use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 
-use agent::release::{BINARIES, GatehouseRelease};
+use agent::release::{BINARIES, GatehouseRelease, PREVIOUS_VERSION};
 use agent::sha256;
 use anyhow::Context as _;
 use archive::Held;
@@ -220,4 +220,15 @@ impl Bundle {
         problems.extend(self.place.broken().map(|it| Problem::Broken(it.to_owned())));
         problems
     }
+}
+
+/// Fails for the binaries of a release before the previous one.
+pub(crate) fn ensure_installable(release: GatehouseRelease) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        release != GatehouseRelease::Unsupported,
+        "the bundle's Gatehouse binaries are older than {PREVIOUS_VERSION}, and cannot be installed: use a bundle from this \
+         release's `provisioner bundle create`. If the hosts still run the old bundle, upgrade them with Gatehouse \
+         {PREVIOUS_VERSION} first"
+    );
+    Ok(())
 }

@@ -16,7 +16,7 @@ use agent::call::Call;
 use agent::facts::{Facts, Query};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
-use agent::release::{GatehouseRelease, PREVIOUS_VERSION};
+use agent::release::GatehouseRelease;
 use anyhow::{Context as _, Result, bail, ensure};
 use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
@@ -28,6 +28,7 @@ pub(crate) use self::default_backup::Manager;
 use crate::host::environment::{Environment, Event};
 use crate::host::inventory;
 use crate::host::site::Site;
+use crate::model::bundle::ensure_installable;
 use crate::model::bundle::{Bundle, Checked, Linkage};
 use crate::model::error::Error;
 use crate::model::input::read_as;
@@ -131,9 +132,11 @@ impl Wanted {
         Self::new(manager, spec, text.to_owned(), file, bundle).map_err(Error::invalid)
     }
 
-    /// Checks the spec's bundle, whether or not its other files can be read.
-    pub(crate) fn check_bundle(spec: &ClusterSpec) -> Result<()> {
-        Self::with_texts(spec.clone(), Texts::default(), None).map(drop)
+    /// Checks the spec's bundle, whether or not its other files can be read, and returns its release.
+    pub(crate) fn check_bundle(spec: &ClusterSpec) -> Result<GatehouseRelease> {
+        Ok(Self::with_texts(spec.clone(), Texts::default(), None)?
+            .stack
+            .release)
     }
 
     fn new(
@@ -392,12 +395,7 @@ impl Wanted {
     }
 
     pub(crate) fn ask(&self, site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<Found> {
-        ensure!(
-            self.stack.release != GatehouseRelease::Unsupported,
-            "the bundle's Gatehouse binaries are older than {PREVIOUS_VERSION}, and cannot be installed: use a bundle from this \
-             release's `provisioner bundle create`. If the hosts still run the old bundle, upgrade them with Gatehouse \
-             {PREVIOUS_VERSION} first"
-        );
+        ensure_installable(self.stack.release)?;
         let environment = site.environment;
         let known = inventory::read(&environment.state.inventory(&site.identity))?;
         Ok(Found {

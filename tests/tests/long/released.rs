@@ -59,10 +59,6 @@ fn old_hosts_are_refused_and_the_first_backup_is_restored_onto_a_current_bundle(
         Ok(())
     })
     .unwrap();
-    eprintln!(
-        "{}",
-        kubectl(&admin, "get secrets,configmaps,serviceaccounts -A").unwrap()
-    );
     wait::until_ok("an empty plan", || site.provision(&["plan"], 0)).unwrap();
     site.verify().unwrap();
 }

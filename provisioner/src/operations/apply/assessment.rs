@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use agent::release::GatehouseRelease;
 use config::roles::Role;
 
 use super::ApplyOptions;
@@ -10,6 +11,7 @@ use super::survey::RoundSurvey;
 use crate::execution::Setbacks;
 use crate::model::plan::{Plan, Step, View, ViewPart, isolation};
 use crate::model::problem::Problem;
+use crate::model::state::Seen;
 use crate::planning::survey::{Assessment, sick_workers};
 use crate::volumes;
 
@@ -52,6 +54,7 @@ pub(super) fn assess(
     round: usize,
     planner: impl Fn(&View<'_>) -> (Plan, Vec<Problem>),
 ) -> RoundDecision {
+    let is_too_old = needs_previous_release(&survey.view, options);
     let mut assessment = sick_workers::assess(&mut survey.view, &survey.skipped, planner);
     if round == 0 {
         let unused = options.platform.unused(&survey.view, &assessment.plan);
@@ -61,6 +64,9 @@ pub(super) fn assess(
     let has_ca_stages = platform.is_some_and(|it| !it.record.rotation.ca_stages.is_empty());
     if has_ca_stages || matches!(stage.requested_rotation, Rotation::Authorities(_)) {
         // A worker that misses one step of a CA rotation would be cut off by the next.
+        assessment.expendable.clear();
+    }
+    if is_too_old {
         assessment.expendable.clear();
     }
     if stage.setbacks.is_some() {
@@ -76,11 +82,26 @@ pub(super) fn assess(
     let blockers = assessment.blockers();
     let action = if blockers.is_empty() {
         select_steps(assessment, survey, stage, options)
+    } else if is_too_old && stage.journal.is_none() {
+        RoundAction::Block(blockers, BlockedOutcome::Unchanged)
     } else {
         let outcome = blocked_outcome(&survey.view, stage, &blockers);
         RoundAction::Block(blockers, outcome)
     };
     RoundDecision { problems, action }
+}
+
+/// Whether the whole cluster must first be upgraded with the previous release, which it cannot be once a master has this one.
+/// A broker only skips an old worker, because a tenant can make its worker claim any release.
+fn needs_previous_release(view: &View<'_>, options: &ApplyOptions) -> bool {
+    let is_old =
+        |seen: &Seen<'_>| seen.facts.machine.release == Some(GatehouseRelease::Unsupported);
+    let is_upgraded =
+        |seen: &Seen<'_>| seen.facts.machine.release == Some(GatehouseRelease::Current);
+    view.masters().any(is_old)
+        || !options.is_unattended
+            && !view.masters().any(is_upgraded)
+            && view.hosts.iter().any(is_old)
 }
 
 /// Removes the steps of skipped hosts from the plan, and the steps that earlier failures hold back.
@@ -148,6 +169,8 @@ fn blocked_outcome(view: &View<'_>, stage: &StageProgress, blockers: &[Problem])
 mod tests {
     use std::collections::BTreeMap;
 
+    use agent::facts::Facts;
+
     use super::*;
     use crate::model::pki::rotation;
     use crate::model::plan::tests::spec;
@@ -156,13 +179,28 @@ mod tests {
     use crate::model::stack::Stack;
     use crate::model::state::records::{Record, Records};
 
-    /// Assesses a round of a cluster with the master h1 and the workers h11 and h12, of which h12 does not respond.
     fn decide(stage: &mut StageProgress, steps: &[Step], problems: &[Problem]) -> RoundDecision {
+        decide_with(
+            &BTreeMap::new(),
+            &ApplyOptions::default(),
+            stage,
+            steps,
+            problems,
+        )
+    }
+
+    /// Assesses a round of a cluster with the master h1 and the workers h11 and h12, of which h12 does not respond.
+    fn decide_with(
+        facts: &BTreeMap<String, Facts>,
+        options: &ApplyOptions,
+        stage: &mut StageProgress,
+        steps: &[Step],
+        problems: &[Problem],
+    ) -> RoundDecision {
         let spec = spec(&[1], &[11, 12]);
         let items = BTreeMap::new();
-        let facts = BTreeMap::new();
         let stack = Stack::choose(&spec, &items).unwrap();
-        let mut view = View::new(&spec, &stack, &items, &facts, items.clone(), 0);
+        let mut view = View::new(&spec, &stack, &items, facts, items.clone(), 0);
         view.cluster.records.push(Records {
             hosts: Record::all(&spec),
             ..Records::default()
@@ -176,7 +214,7 @@ mod tests {
             steps: steps.to_vec(),
             ..Plan::default()
         };
-        assess(&mut survey, stage, &ApplyOptions::default(), 0, |_| {
+        assess(&mut survey, stage, options, 0, |_| {
             (plan.clone(), problems.to_vec())
         })
     }
@@ -205,6 +243,34 @@ mod tests {
             .iter()
             .map(|step| (step.host.as_str(), step.despite_skip));
         assert_eq!(Vec::from_iter(taken), [("h1", false), ("h11", true)]);
+    }
+
+    #[test]
+    fn an_old_worker_stops_an_operators_upgrade_before_any_change() {
+        use GatehouseRelease::{Current, Previous, Unsupported};
+        for (master, is_unattended, expected) in [
+            (Previous, false, true),
+            (Previous, true, false),
+            (Current, false, false),
+            (Unsupported, true, true),
+        ] {
+            let facts = [("h1", master), ("h11", Unsupported)].map(|(host, release)| {
+                let mut facts = Facts::default();
+                facts.machine.release = Some(release);
+                (host.to_owned(), facts)
+            });
+            let options = ApplyOptions {
+                is_unattended,
+                ..ApplyOptions::default()
+            };
+            let stage = &mut StageProgress::default();
+            let action = decide_with(&facts.into(), &options, stage, &[], &[fatal("h11")]).action;
+            let is_refused = matches!(action, RoundAction::Block(_, BlockedOutcome::Unchanged));
+            assert_eq!(
+                is_refused, expected,
+                "{master:?}, {is_unattended}: {action:?}"
+            );
+        }
     }
 
     #[test]

@@ -70,7 +70,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         if seen.facts.machine.release == Some(GatehouseRelease::Unsupported) {
             let what = format!(
                 "it runs a Gatehouse release older than {PREVIOUS_VERSION}, which this one cannot upgrade: install Gatehouse \
-                 {PREVIOUS_VERSION}, and apply one of its bundles first"
+                 {PREVIOUS_VERSION}, and apply one of its bundles first; replace a worker instead if the masters are already upgraded"
             );
             problems.push(Code::Version.at(host, true, what));
         }
