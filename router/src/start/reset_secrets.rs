@@ -26,6 +26,9 @@ impl RouterResetSecrets {
             .ok()
             .and_then(|it| <[u8; 32]>::try_from(it).ok());
         let own = stored.unwrap_or_else(|| {
+            if file.exists() {
+                tracing::warn!(file = %file.display(), "the key for QUIC resets is unreadable, and is replaced");
+            }
             let mut secret = [0; 32];
             aws_lc_rs::rand::fill(&mut secret).expect("AWS-LC aborts without random numbers");
             if let Err(error) = write_private(&file, &secret) {

@@ -214,11 +214,10 @@ async fn a_file_of_another_kind_or_version_is_refused_and_left_alone() {
     let text = refused(&foreign).await;
     assert!(text.contains("not a Gatehouse store"), "{text}");
 
-    // Nothing in it: whoever made it meant one of ours.
     let empty = folder.path().join("empty");
     fs::create_dir(&empty).unwrap();
     fs::write(empty.join(FILE_NAME), "").unwrap();
-    drop(open(&empty).await);
+    assert!(refused(&empty).await.contains("is empty"));
 
     let text_file = folder.path().join("text");
     fs::create_dir(&text_file).unwrap();

@@ -43,6 +43,7 @@ pub(super) const REVISION: &str = "revision";
 pub(super) const LAST_LEASE: &str = "last-lease";
 
 const IN_USE: &str = "is in use by another process, possibly another router or broker";
+const EMPTY: &str = "is empty: restore it from a backup, or delete it to start without its data";
 
 /// redb's cache; the system caches the file as well.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
@@ -79,8 +80,11 @@ impl RecordFile {
         let Some(locked) = locked else {
             return Err(failed(&path, &IN_USE));
         };
-        if fs::metadata(&path).map_or(true, |it| it.len() == 0) {
-            create(&path, &locked)?;
+        match fs::metadata(&path).map(|it| it.len()) {
+            // A new store gets its name only when it is complete, so an empty file has lost its data.
+            Ok(0) => return Err(failed(&path, &EMPTY)),
+            Ok(_) => {}
+            Err(_) => create(&path, &locked)?,
         }
         let (database, contents) = open(&path)?;
         let closed = (contents.format > FORMAT_VERSION).then(|| {
