@@ -171,12 +171,13 @@ fn insert(config: &mut YamlMapping, entry: &Entry) {
         }
     }
     edit_item(config, "clusters", name, |item| {
-        // Other keys, such as `proxy-url`, are the user's. kubectl refuses a CA beside another way to verify the server.
+        // Other keys, such as `proxy-url`, are the user's. kubectl refuses a CA beside another.
         let cluster = item.get("cluster").and_then(YamlNode::as_mapping);
         let mut cluster = cluster.cloned().unwrap_or_default();
+        // The new credential is not sent to an unverified server.
+        cluster.remove("insecure-skip-tls-verify");
         if entry.cluster.get(CA_KEY).is_some() {
             cluster.remove("certificate-authority");
-            cluster.remove("insecure-skip-tls-verify");
         } else {
             cluster.remove(CA_KEY);
         }

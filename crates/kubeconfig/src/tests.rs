@@ -52,7 +52,7 @@ fn with_entry(text: &str) -> String {
 
 #[test]
 fn the_users_own_keys_of_a_cluster_stay_unless_kubectl_would_refuse_them() {
-    let own = "clusters: [{name: shop, cluster: {server: old, proxy-url: p, tls-server-name: n, certificate-authority: f, certificate-authority-data: old}}]";
+    let own = "clusters: [{name: shop, cluster: {server: old, insecure-skip-tls-verify: true, proxy-url: p, tls-server-name: n, certificate-authority: f, certificate-authority-data: old}}]";
     for (ca, expected) in [
         (None, "certificate-authority:"),
         (Some("new"), "certificate-authority-data:"),
@@ -71,7 +71,9 @@ fn the_users_own_keys_of_a_cluster_stay_unless_kubectl_would_refuse_them() {
             "{text}"
         );
         assert!(
-            text.matches("certificate-authority").count() == 1 && !text.contains("old"),
+            text.matches("certificate-authority").count() == 1
+                && !text.contains("old")
+                && !text.contains("insecure"),
             "{text}"
         );
     }

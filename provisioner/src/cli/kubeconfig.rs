@@ -106,7 +106,9 @@ fn entry_of(issued: &str) -> kubeconfig::Entry {
         cluster: config["clusters"][0]["cluster"].clone(),
         user_name: text(&config["users"][0]["name"]).unwrap_or_default(),
         user: config["users"][0]["user"].clone(),
-        namespace: text(&config["contexts"][0]["context"]["namespace"]),
+        // An earlier credential may have left its own namespace.
+        namespace: text(&config["contexts"][0]["context"]["namespace"])
+            .or(Some("default".to_owned())),
     }
 }
 
