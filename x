@@ -597,7 +597,7 @@ main() {
         playground) playground "$@" ;;
         test) tier "$@" ;;
         package) packages ;;
-        release) release ;;
+        release) release "$@" ;;
         docs) site "$@" ;;
         bpf) bpf "$@" ;;
         hot-code) hot_code ;;

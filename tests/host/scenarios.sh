@@ -143,12 +143,14 @@ record_outcomes() {
 
 # Tags HEAD with the version of Cargo.toml.
 release() {
+    [ $# = 0 ] || wrong 'release takes no argument'
     [ -z "$(uncommitted_changes .)" ] || die 'the work tree has uncommitted changes: commit them first'
     unproven=$(scenario_ages | awk '$4 != 0 { print $1 }' | paste -sd ' ')
     [ -z "$unproven" ] ||
         die "these scenarios have not passed on the current product sources: $unproven; run ./x test long --changed HEAD"
     version=$(product_version)
     grep -qxF "## $version" CHANGELOG.md || die "CHANGELOG.md has no heading '## $version': remove '(unreleased)' from it, and commit"
+    [ -z "$(git tag --list "v$version")" ] || die "the tag v$version exists: raise the version in Cargo.toml"
     git tag --annotate --message "Gatehouse $version" "v$version"
     say "tagged v$version"
 }

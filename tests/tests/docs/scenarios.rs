@@ -79,7 +79,10 @@ fn a_release_needs_a_pass_of_every_scenario_on_its_product_sources() {
     repository.record("lost 1 passed");
     assert!(refusal().contains("CHANGELOG.md has no heading"));
     assert_eq!(repository.run("git tag"), "");
-    repository.run("echo '## 1.2.3' >CHANGELOG.md; git commit -qam changelog; ./x release");
+    repository.run("echo '## 1.2.3' >CHANGELOG.md; git commit -qam changelog");
+    assert_eq!(repository.run("./x release --help || git tag"), "");
+    repository.run("./x release");
+    assert!(refusal().contains("the tag v1.2.3 exists"));
     assert_eq!(repository.run("git describe"), "v1.2.3\n");
 }
 
