@@ -17,7 +17,7 @@ use agent::facts::{Facts, Query};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
 use agent::release::GatehouseRelease;
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
 use serde_json::Value;
