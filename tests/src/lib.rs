@@ -28,7 +28,6 @@ pub mod interrupt;
 pub mod process;
 pub mod program;
 pub mod released;
-pub mod results;
 pub mod seeds;
 pub mod servers;
 #[allow(unsafe_code)]

@@ -9,8 +9,6 @@ use harness::cluster::kubeadm::Kubeadm;
 use harness::cluster::parts::{self, Kubernetes};
 use harness::cluster::provisioned::{ClusterPlan, Site};
 use harness::folder::Folder;
-use harness::results;
-use serde_json::json;
 
 /// How often both are measured: what kubeadm waits for takes it now more, now less.
 const RUNS: usize = 5;
@@ -92,7 +90,7 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
     [spread.median, spread.least, spread.most]
 }
 
-/// Writes the rows of a table.
+/// Prints the rows of the table in `docs/results/provisioner.md`.
 #[test]
 fn the_same_cluster_by_kubeadm() {
     let kubernetes = Kubernetes::Current.directory().unwrap();
@@ -101,7 +99,6 @@ fn the_same_cluster_by_kubeadm() {
     let folder = Folder::new("kubeadm").unwrap();
     let kubeadm = Kubeadm::new(folder.path(), &kubernetes).unwrap();
     let runs: Vec<_> = (0..RUNS).map(|_| both(&bundle, &kubeadm)).collect();
-    let (mut table, mut rows) = (String::new(), Vec::new());
     for (index, what) in CHANGES.into_iter().enumerate() {
         let times: Vec<Times> = runs.iter().map(|it| it[index]).collect();
         let seconds = [0, 1, 2].map(|column| spread(times.iter().map(|it| it[column]))[0]);
@@ -111,12 +108,6 @@ fn the_same_cluster_by_kubeadm() {
         });
         let [ready, done, theirs] = seconds.map(|it| format!("{it:.1} s"));
         let [to_ready, to_done] = &ratios;
-        table += &format!(
-            "| {version} | {what} | {ready} | {done} | {theirs} | {to_ready} | {to_done} |\n"
-        );
-        rows.push(json!({"what": what, "ready, done and kubeadm in seconds": times}));
+        eprintln!("| {version} | {what} | {ready} | {done} | {theirs} | {to_ready} | {to_done} |");
     }
-    eprint!("{table}");
-    results::write("kubeadm.json", &format!("{:#}\n", json!(rows))).unwrap();
-    results::write("kubeadm.md", &table).unwrap();
 }

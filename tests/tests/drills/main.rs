@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
-mod authorities;
 mod debian_kernel;
 mod kubeadm;
 mod libvirt;

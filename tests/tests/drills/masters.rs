@@ -1,4 +1,4 @@
-//! Masters come and go while people use their cluster and others are killed. Needs root; a part of `./x test drills`.
+//! Masters come and go, and the CAs are rotated, while people use their cluster and others are killed. Needs root; a part of `./x test drills`.
 
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
@@ -15,21 +15,20 @@ fn during(person: &Person, site: &mut Site, what: &str, change: impl FnOnce(&mut
 }
 
 #[test]
-fn masters_come_grow_and_go_while_others_are_killed() {
+fn masters_come_and_go_while_others_are_killed() {
     let bundle = Bundle::current().unwrap();
     let names = ["m1", "m2", "m3", "w1", "w2"];
     let mut site = Site::start("drills-masters", &names, bundle.folder()).unwrap();
-    site.write_with_medium_masters(&plan(1)).unwrap();
+    site.write_cluster(&plan(3)).unwrap();
     site.apply().unwrap();
     let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
 
-    site.write_with_medium_masters(&plan(3)).unwrap();
-    during(&person, &mut site, "masters-1-to-3", |site| {
-        site.apply().unwrap();
-    });
-    let what = "resize-3-masters";
-    during(&person, &mut site, what, |site| {
-        site.shrink_masters(&plan(3)).unwrap();
+    // The scenario `grows` adds and resizes masters without faults.
+    during(&person, &mut site, "rotate-ca", |site| {
+        for stage in [&["--yes"][..], &["--yes", "--finish"]] {
+            site.provision(&[&["certs", "rotate-ca"], stage].concat(), 0)
+                .unwrap();
+        }
     });
     site.remove_hosts(&["m1", "m3"]).unwrap();
     let what = "masters-3-to-1-removing-the-first";

@@ -1,7 +1,5 @@
 //! An ordered cluster keeps its data while it loses a master for good and a worker for a while. Needs root.
 
-use std::time::Instant;
-
 use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
@@ -44,7 +42,6 @@ webhooks:
 struct Shop {
     platform: Platform,
     tenant: Tenant,
-    began: Instant,
 }
 
 #[test]
@@ -169,7 +166,6 @@ fn node<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
 impl Shop {
     /// Three masters and two workers, with one host to spare.
     fn order(bundle: &Bundle) -> Self {
-        let began = Instant::now();
         let hosts = ["h1", "h2", "h3", "h4", "h5", "h6"];
         let mut platform = Platform::boot("master", &hosts, bundle.folder()).unwrap();
         // With a backup of its volume, a dead worker would be replaced.
@@ -184,11 +180,7 @@ impl Shop {
         let tenant = platform.tenant("acme");
         let order = Request::order(SHOP, CLUSTERED, None);
         platform.complete(&tenant, &order).unwrap();
-        Self {
-            platform,
-            tenant,
-            began,
-        }
+        Self { platform, tenant }
     }
 
     fn bind(&self, id: &str) -> Person {
@@ -207,7 +199,6 @@ impl Shop {
     /// Waits for a condition on the output of `fleet status`.
     fn until(&mut self, what: &str, holds: impl Fn(&Value) -> bool) {
         self.platform.wait_for_cluster(SHOP, holds).expect(what);
-        println!("{what}: after {} s", self.began.elapsed().as_secs());
     }
 
     /// The pool's name for a node's host.

@@ -182,7 +182,7 @@ fn update(platform: &mut Platform, parameters: &Value) {
     platform
         .complete(
             &platform.tenant("acme"),
-            &Request::change("PATCH", "acme", json!({"parameters": parameters})),
+            &Request::update("acme", parameters),
         )
         .unwrap();
 }

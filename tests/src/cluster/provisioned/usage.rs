@@ -32,8 +32,6 @@ pub struct Noticed {
     pub lost: Vec<String>,
     /// The longest time without a write.
     pub longest_gap: Duration,
-    /// How long it all took.
-    pub took: Duration,
 }
 
 impl Person {
@@ -100,7 +98,6 @@ impl Person {
             thread::sleep(PAUSE);
         }
         noticed.longest_gap = noticed.longest_gap.max(last.elapsed());
-        noticed.took = began.elapsed();
         let kept = self.kubectl(&["get", "configmaps", "-o", "name"]);
         let kept = kept.context("look for what was written")?;
         let kept: Vec<&str> = kept.lines().collect();
