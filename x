@@ -72,21 +72,20 @@ Tests and checks:
                       ./x test router tls::
                       ./x test guard --repeat 10 friends::     --repeat works in every tier
 
-  test long [NAME... | --oldest MINUTES | --changed REV] [--list] [--prepare] [--release]
+  test long [NAME... | --unproven] [--list] [--prepare] [--release]
                   Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
                   third-party checkers. A run on committed files records each result in .git/scenario-results.
-                  --oldest selects the most outdated scenarios that fit into MINUTES, not counting the build.
-                  --changed selects those that have not passed at REV or later, and all if product sources are uncommitted.
+                  --unproven selects those that a release needs and that have not passed on the current product sources.
                   --list only prints the selected names. --prepare only builds and downloads what they need.
                   --release tests the release build of the four binaries. CI runs day::short.
 
   test long --status
-                  List each scenario with its duration and its last pass, the most outdated first.
+                  List each scenario that a release needs, with its duration and whether it is proven.
 
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
                   disks fail. Uses release builds; three drills boot Debian's kernels in QEMU. A full run takes over
-                  two hours on an idle machine; the drill kubeadm writes docs/results/provisioner.md.
+                  two hours on an idle machine; the drill kubeadm prints the figures of docs/results/provisioner.md.
                   Needs root and x86.
 
   test osb FILE   Check the broker with schemathesis against FILE, the openapi.yaml of the Open Service Broker API 2.17
@@ -582,7 +581,7 @@ main() {
     [ $# = 0 ] || shift
     caller=$PWD
     cd "$root"
-    for part in conda kubernetes parts peers root qemu libvirt openstack needs scenarios tiers pages leftovers fresh hot_code site; do
+    for part in conda kubernetes parts peers root qemu libvirt openstack needs scenarios tiers leftovers fresh hot_code site; do
         # shellcheck disable=SC1090 # each is checked by itself
         . "$root/tests/host/$part.sh"
     done

@@ -13,21 +13,12 @@ tier() {
     which='' names='' repeat='' selection='' list='' optimized='' prepare_only=''
     while [ $# -gt 0 ]; do
         case $1 in
-            --repeat | --changed | --oldest) [ -n "${2-}" ] || wrong "test: $1 needs a value" ;;
-        esac
-        case $1 in
-            --repeat | --oldest) case $2 in 0* | *[!0-9]*) wrong "test: $1 needs a positive number, not '$2'" ;; esac ;;
-        esac
-        case $1 in
-            --changed | --oldest | --status)
+            --repeat)
+                case ${2-} in '' | 0* | *[!0-9]*) wrong "test: $1 needs a positive number, not '${2-}'" ;; esac
+                repeat=--stress-count=$2 && shift ;;
+            --unproven | --status)
                 [ -z "$selection" ] || wrong "test: $1 cannot be combined with $selection"
                 selection=$1 ;;
-        esac
-        case $1 in
-            --repeat) repeat=--stress-count=$2 && shift ;;
-            --changed) since=$2 && shift ;;
-            --oldest) minutes=$2 && shift ;;
-            --status) ;;
             --list) list=yes ;;
             --release) optimized=yes ;;
             --prepare) prepare_only=yes ;;
@@ -119,13 +110,9 @@ long_tier() {
     known=$(scenario_names)
     case $selection in
         --status) scenario_status && exit ;;
-        --changed)
-            git rev-parse --quiet --verify "$since^{commit}" >/dev/null || wrong "test long: unknown git revision '$since'"
-            names=$(scenarios_not_passed_since "$since")
-            [ -n "$names" ] || { say "every long scenario has passed since $since" >&2 && exit; } ;;
-        --oldest)
-            names=$(oldest_scenarios "$minutes")
-            [ -n "$names" ] || { say "no outdated scenario fits into $minutes min" >&2 && exit; } ;;
+        --unproven)
+            names=$(unproven_scenarios)
+            [ -n "$names" ] || { say 'every scenario that a release needs is proven' >&2 && exit; } ;;
     esac
     choose
     tested_commit=$(commit_under_test)
@@ -192,9 +179,7 @@ drills_tier() {
     prepare "rustfmt nextest $all" --bins --examples --test drills
     # Their times are those of what people get.
     use_release_build
-    collect_results
     run_tests "$(modules drills $names)" --no-fail-fast --test drills
-    [ ! -e "$found/kubeadm.md" ] || stage page provisioner_page
 }
 
 use_release_build() {

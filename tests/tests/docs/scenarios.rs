@@ -1,4 +1,4 @@
-//! `./x test long` knows every scenario, records its passes, and selects the outdated ones.
+//! `./x test long` knows every scenario, records its passes, and selects the unproven ones.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,29 +24,25 @@ fn every_test_of_the_long_tier_belongs_to_exactly_one_scenario() {
 }
 
 #[test]
-fn failed_and_unproven_scenarios_come_before_the_oldest_passes() {
+fn only_a_last_run_that_passed_on_the_same_product_sources_proves_a_scenario() {
     let repository = ScenarioRepository::new();
-    repository.record("early 60 passed\nday::short 120 passed");
+    repository.record("early 60 passed");
     repository.commit_a_change();
-    repository.record("day::full 180 passed");
-    repository.commit_a_change();
-    repository.record("late 30 passed\nday::short 1 failed");
+    repository.record("late 30 passed\nday::short 120 passed\nday::short 1 failed");
     // A commit that leaves the product alone outdates nothing.
     repository.run("touch README.md tests/new; git add .; git commit -qm other");
-
-    for (arguments, expected) in [
-        ("--changed HEAD", "day::short never lost early day::full"),
-        ("--changed HEAD~2", "day::short never lost early"),
-        ("--oldest 100", "day::short never lost early day::full"),
-        ("--oldest 22", "day::short never"),
-        ("--oldest 3", "day::short early"),
-        ("day day::full", "day::full day::short"),
-    ] {
-        assert_eq!(repository.select(arguments), expected, "{arguments}");
-    }
+    assert_eq!(
+        repository.select("--unproven"),
+        "day::full early never day::short lost"
+    );
+    assert_eq!(repository.select("day day::full"), "day::full day::short");
     let status = repository.run("./x test long --status");
-    for text in ["120 s", "last run failed", "2 commits behind", "1 of 6"] {
+    for text in ["30  proven", "60  outdated", "failed", "1 of 6"] {
         assert!(status.contains(text), "{text}: {status}");
+    }
+    for change in ["echo edited >>source", "git reset -q --hard HEAD~2"] {
+        repository.run(change);
+        assert!(repository.select("--unproven").contains("late"), "{change}");
     }
 }
 
@@ -94,25 +90,12 @@ fn a_run_on_uncommitted_files_proves_nothing() {
         repository.record("never 1 passed");
         repository.run("git checkout -q source; rm -f new");
         assert!(
-            repository.select("--changed HEAD").contains("never"),
+            repository.select("--unproven").contains("never"),
             "{change}"
         );
     }
     repository.record("never 1 passed");
-    assert!(!repository.select("--changed HEAD").contains("never"));
-}
-
-#[test]
-fn a_pass_is_outdated_by_an_edit_and_by_dropping_its_commit() {
-    let repository = ScenarioRepository::new();
-    repository.commit_a_change();
-    repository.record("late 30 passed");
-    assert_eq!(repository.select("--oldest 1"), "");
-    repository.run("echo edited >>source");
-    assert!(repository.select("--changed HEAD").contains("late"));
-    assert_eq!(repository.select("--oldest 1"), "late");
-    repository.run("git reset -q HEAD~; git checkout -q source");
-    assert_eq!(repository.select("--oldest 1"), "late");
+    assert!(!repository.select("--unproven").contains("never"));
 }
 
 #[test]
@@ -134,12 +117,10 @@ fn a_scenario_passes_only_if_it_ran_and_no_test_failed() {
 fn a_contradictory_or_invalid_selection_is_rejected() {
     let repository = ScenarioRepository::new();
     for arguments in [
-        "--oldest",
-        "--oldest 0",
-        "--oldest 5m",
-        "--oldest 5 early",
-        "--oldest 5 --changed HEAD",
-        "--changed nonsense",
+        "--repeat",
+        "--repeat 0",
+        "--unproven early",
+        "--unproven --status",
         "--status",
         "da",
     ] {
