@@ -208,7 +208,8 @@ impl TenantLogs {
         self.by_tenant
             .entry_ref(tenant)
             .or_insert_with(|| TenantLog {
-                position: microseconds(now),
+                // The clock may have been read before `started`. A smaller position would look like an earlier process's.
+                position: microseconds(now).max(self.started),
                 buffers: Default::default(),
                 hosts: HostCounters::default(),
             })

@@ -241,3 +241,15 @@ fn a_reader_misses_nothing_across_an_upgrade() {
         (false, 4, 1)
     );
 }
+
+/// The log thread reads the clock before its first batch creates the logs.
+#[test]
+fn the_first_record_of_a_process_does_not_look_like_a_restart() {
+    let mut logs = TenantLogs::new(start() + Duration::from_millis(1));
+    add(&mut logs, "a", "shop.example", 200, start());
+    let query = AccessLogQuery {
+        after: Some(read(&mut logs, "a", &AccessLogQuery::default(), start()).position),
+        ..AccessLogQuery::default()
+    };
+    assert!(!read(&mut logs, "a", &query, start()).skipped);
+}
