@@ -119,6 +119,7 @@ fn a_contradictory_or_invalid_selection_is_rejected() {
     for arguments in [
         "--repeat",
         "--repeat 0",
+        "--repeat 5m",
         "--unproven early",
         "--unproven --status",
         "--status",

@@ -39,12 +39,16 @@ fn tools(directory: &Path) -> Bundle {
     Bundle::open(directory).unwrap()
 }
 
+fn provisioner(directory: &Folder) -> Tool {
+    Tool::new(program::binary("provisioner").unwrap().to_str().unwrap()).folder(directory.path())
+}
+
 fn restic() -> std::path::PathBuf {
     parts::downloaded(&format!("restic-{}/restic", parts::RESTIC)).unwrap()
 }
 
 #[test]
-fn the_bundle_of_every_release_is_intact_and_fits_a_cluster() {
+fn the_bundles_of_older_releases_are_intact_and_their_binaries_get_a_warning() {
     for (commit, name, kubernetes) in [
         ("370a32f", "1.20.2", "1.20.2"),
         ("370a32f", "1.34.3.tar", "1.34.3"),
@@ -58,25 +62,25 @@ fn the_bundle_of_every_release_is_intact_and_fits_a_cluster() {
             "routers": [{"name": "edge-1", "addresses": ["192.0.2.1"]}],
             "masters": [{"name": "m1", "address": "192.0.2.2"}],
         });
-        let wanted = Wanted::parse(
-            &cluster.to_string(),
-            &directory.path().join("cluster.yaml"),
-            None,
-        )
-        .unwrap();
+        let file = directory.path().join("cluster.yaml");
+        let wanted = Wanted::parse(&cluster.to_string(), &file, None).unwrap();
         assert_eq!(wanted.bundle.verify(), [], "{commit}");
         assert_eq!(wanted.bundle.item("kubelet").unwrap().version, kubernetes);
+        std::fs::write(file, cluster.to_string()).unwrap();
+        for command in [&["check"][..], &["bundle", "verify", name]] {
+            let warnings = provisioner(&directory).args(command).run().unwrap().stderr;
+            assert!(warnings.contains("older than 0.3.0"), "{warnings}");
+        }
     }
 }
 
 #[test]
 fn the_lock_file_of_23652c31_gives_the_same_bundle_again() {
     let directory = copies("23652c31", &["bundles.tar.gz", "bundle.lock"]);
-    Tool::new(program::binary("provisioner").unwrap().to_str().unwrap())
+    provisioner(&directory)
         .args(
             "bundle create --locked --from downloads --binaries binaries --output again".split(' '),
         )
-        .folder(directory.path())
         .succeed()
         .unwrap();
     let digests = |name| {
