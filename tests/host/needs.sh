@@ -124,11 +124,13 @@ build_release() (
     mkdir -p "$work/source" "$release.partial" && copy_libraries "$work" || return
     git archive "$1" | tar --extract --directory "$work/source" && cd "$work/source" || return
     set -- provisioner provisioner-agent router nodeguard gatehouse
-    # This checkout's profile replaces the release's, so that the libraries fit. The test gives them the same features.
+    # This checkout's profile and library versions replace the release's, so that the libraries fit. Cargo still selects an older
+    # major version where the release's manifests require one. The test gives the libraries the same features.
+    cp "$root/Cargo.lock" . || return
     sed -i '/^\[profile\.dev\]/,$d' Cargo.toml && sed -n '/^\[profile\.dev\]/,$p' "$root/Cargo.toml" >>Cargo.toml || return
     export CARGO_INCREMENTAL=0
     # shellcheck disable=SC2046 # a list of words
-    quick_cargo build --locked $(printf ' --bin %s' "$@") --test planes_agree --target-dir "$work" || return
+    quick_cargo build $(printf ' --bin %s' "$@") --test planes_agree --target-dir "$work" || return
     for program; do
         strip -o "$release.partial/$program" "$work/debug/$program" || return
     done
