@@ -320,8 +320,8 @@ fn new_file(site: &Site<'_>, keys: &KeyStore, file: &File) -> Result<NewFile> {
             Source::Item(found.sha256.clone())
         }
         Content::Shared(shared) => {
-            debug_assert_eq!(layout::shared(*shared), file.path);
-            debug_assert_eq!(shared.mode(), file.mode);
+            assert_eq!(layout::shared(*shared), file.path);
+            assert_eq!(shared.mode(), file.mode);
             Source::Text(keys.keyring(site)?.text(*shared).to_owned())
         }
     };
