@@ -12,7 +12,7 @@ case "${CARGO_PKG_NAME-} $* " in
         exec unshare --net sh -c 'ip link set lo up && exec "$@"' sh "$@"
         ;;
 esac
-[ "$(id -u)" = 0 ] || exec sudo --preserve-env "$0" "$@"
+[ $$ = 1 ] || [ "$(id -u)" = 0 ] || exec sudo --preserve-env "$0" "$@"
 [ $$ = 1 ] || exec unshare --mount --net --pid --uts --ipc --propagation private --fork --kill-child --mount-proc "$0" "$@"
 
 root=${0%/tests/host/*}
@@ -47,6 +47,12 @@ umount --quiet --lazy /run/netns/* || :
 mount -t tmpfs tmpfs /run/netns
 mount -t sysfs sysfs /sys
 mount -t tmpfs -o mode=1777 tmpfs /dev/shm
+# No test reaches a public server. Parsing Debian's whole trust store would cost each TLS client up to 0.1 s, so one root is left.
+if [ -r /etc/ssl/certs/ca-certificates.crt ]; then
+    one_root=$(sed /END.CERTIFICATE/q /etc/ssl/certs/ca-certificates.crt)
+    mount -t tmpfs -o mode=755 tmpfs /etc/ssl/certs
+    echo "$one_root" >/etc/ssl/certs/ca-certificates.crt
+fi
 ip link set lo up
 own_tmp "$root" "$1" "${XDG_CACHE_HOME:-$HOME}" "${GATEHOUSE_KUBE_DIR-}" "${GATEHOUSE_KUBE_PREVIOUS_DIR-}" \
     "${GATEHOUSE_KUBE_DOCKER_DIR-}"

@@ -59,6 +59,11 @@ impl Glewlwyd {
             r#"{"picture":"#,
             r#"{"groups":{"multiple":true,"read":true,"write":true},"picture":"#,
         );
+        // The default of 150,000 makes password hashing most of a test's CPU time.
+        let schema = schema.replace(
+            r#"{"use-glewlwyd-connection":"#,
+            r#"{"pbkdf2-iterations":1000,"use-glewlwyd-connection":"#,
+        );
         Tool::new("sqlite3")
             .args(["db"])
             .folder(home)
