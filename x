@@ -62,8 +62,10 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
 
 Tests and checks:
 
-  test            Check formatting, then run the unit, router, registry, guard and cluster tests. Each end-to-end test
-                  runs as root in its own namespaces and fails if it leaves anything behind.
+  test [--prepare]
+                  Check formatting, then run the unit, router, registry, guard and cluster tests. Each end-to-end test
+                  runs as root in its own namespaces and fails if it leaves anything behind. --prepare only builds and
+                  downloads what they need.
 
   test SUBJECT [FILTER...]
                   Run one part of `./x test`: router, registry, guard, provisioner, broker, clusters, harness, docs, or

@@ -32,7 +32,7 @@ tier() {
     [ -z "$selection" ] || [ "$which$names" = long ] || wrong "test: $selection works only with the long tier, without names"
     [ "$selection" != --status ] || [ -z "$repeat$list$optimized$prepare_only" ] || wrong 'test: --status takes no other option'
     [ -z "$optimized" ] || [ "$which" = long ] || wrong 'test: --release works only with the long tier'
-    [ -z "$prepare_only" ] || [ "$which" = long ] || wrong 'test: --prepare works only with the long tier'
+    [ -z "$prepare_only" ] || [ "${which:-long}" = long ] || wrong 'test: --prepare works only with the default and long tiers'
     case $which in
         long) long_tier ;;
         drills) drills_tier ;;
@@ -59,6 +59,7 @@ default_tier() {
     require_root
     all=
     for each in $SUBJECTS; do subject "$each" && all="$all $needs"; done
+    [ -z "$prepare_only" ] || { prepare "nextest $all" --bins --examples --tests; return; }
     prepare "rustfmt nextest $all" --bins --examples --tests
     run_tests 'all()' --no-fail-fast
     stage 'doc tests' cargo test --locked --quiet --doc
@@ -116,7 +117,7 @@ long_tier() {
     esac
     choose
     tested_commit=$(commit_under_test)
-    prepare "rustfmt nextest $(scenario_needs $names)" --bins --examples --test long
+    prepare "nextest $(scenario_needs $names)" --bins --examples --test long
     [ -z "$optimized" ] || use_release_build
     [ -z "$prepare_only" ] || return 0
     # An edit during the build may be part of the binaries.
@@ -213,11 +214,12 @@ modules() (
 run_tests() { stage tests nextest "$@"; }
 
 # Property tests try the same inputs each time, unless PROPTEST_RNG_SEED says others. Most tests wait for most of their time,
-# so each core gets three slots. One more keeps the cores busy while clusters wait.
+# so each core gets three slots. One more keeps the cores busy while clusters wait. The double spawn starts nextest once more per
+# test, only so that Ctrl-Z cannot race with a test's start.
 nextest() {
     programs=${programs-$target/debug} report=$root/target/nextest/default/junit.xml status=0
     rm -f "$report"
-    env PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED-1}" NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc) + 1))}" \
+    env NEXTEST_DOUBLE_SPAWN=0 PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED-1}" NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc) + 1))}" \
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_PROVISIONER_AGENT="$programs/provisioner-agent" GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
