@@ -48,11 +48,13 @@ mount -t tmpfs tmpfs /run/netns
 mount -t sysfs sysfs /sys
 mount -t tmpfs -o mode=1777 tmpfs /dev/shm
 # No test reaches a public server. Parsing Debian's whole trust store would cost each TLS client up to 0.1 s, so one root is left.
-if [ -r /etc/ssl/certs/ca-certificates.crt ]; then
-    one_root=$(sed /END.CERTIFICATE/q /etc/ssl/certs/ca-certificates.crt)
+[ ! -r /etc/ssl/certs/ca-certificates.crt ] || (
+    # The working directory stays the one below the mount. Keycloak does not start without Java's own store.
+    cd /etc/ssl/certs
     mount -t tmpfs -o mode=755 tmpfs /etc/ssl/certs
-    echo "$one_root" >/etc/ssl/certs/ca-certificates.crt
-fi
+    sed /END.CERTIFICATE/q ca-certificates.crt >/etc/ssl/certs/ca-certificates.crt
+    [ ! -d java ] || cp -r java /etc/ssl/certs
+)
 ip link set lo up
 own_tmp "$root" "$1" "${XDG_CACHE_HOME:-$HOME}" "${GATEHOUSE_KUBE_DIR-}" "${GATEHOUSE_KUBE_PREVIOUS_DIR-}" \
     "${GATEHOUSE_KUBE_DOCKER_DIR-}"
