@@ -101,21 +101,7 @@ pub(super) fn create(
         renewable: true,
         scope,
     };
-    edge.ask(async |client| match client.create_token(&spec).await {
-        // An older registry rejects the field.
-        Err(error)
-            if error
-                .problem()
-                .is_some_and(|it| it.detail.contains("renewable")) =>
-        {
-            let fixed = TokenSpec {
-                renewable: false,
-                ..spec.clone()
-            };
-            client.create_token(&fixed).await
-        }
-        result => result,
-    })
+    edge.ask(async |client| client.create_token(&spec).await)
 }
 
 /// Writes a new token. Of the older ones, only the one that the host announces with stays valid.
@@ -252,8 +238,6 @@ mod tests {
         };
         assert_eq!(due_by_age(&token(Some(true)), &known(None)), None);
         assert!(due_by_age(&token(Some(true)), &known(Some(pki::DAY))).is_some());
-        // An older registry could not do better.
-        assert_eq!(due_by_age(&token(None), &known(None)), None);
         assert!(due_by_age(&token(Some(false)), &known(None)).is_some());
     }
 
