@@ -164,6 +164,14 @@ pub(crate) fn missing(view: &View<'_>, seen: &Seen<'_>) -> Vec<(&'static Package
     needs.filter(|(_, need)| *need != Need::None).collect()
 }
 
+/// Whether a plan is certain to try to install this package on a host.
+pub(crate) fn installs(view: &View<'_>, seen: &Seen<'_>, name: &str) -> bool {
+    let conditions = &seen.facts.setup.system.conditions;
+    has_mirror(seen)
+        && !conditions.contains(&Condition::PackagesTried)
+        && missing(view, seen).iter().any(|it| it.0.name == name)
+}
+
 /// Whether apt has a source on this host.
 pub(crate) fn has_mirror(seen: &Seen<'_>) -> bool {
     !seen

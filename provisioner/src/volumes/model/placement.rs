@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 
 use super::catalog::{Entry, Source, VolumeBackup};
 use crate::model::kube::Pod;
-use crate::model::plan::{ClusterPart, View};
+use crate::model::plan::{ClusterPart, Seen, View, packages};
 use crate::model::state::ClusterState;
 use crate::model::target::Target;
 
@@ -153,9 +153,11 @@ impl Placement {
                 .iter()
                 .map(|it| format!("{} ({})", it.volume.claim(), HumanBytes(it.size()))),
         );
+        let needs_btrfs = self.without_room.iter().any(Transfer::needs_btrfs);
+        let kind = if needs_btrfs { " with Btrfs" } else { "" };
         (!listed.is_empty()).then(|| {
             format!(
-                "no ready worker has room for the volumes of {}",
+                "no ready worker{kind} has room for the volumes of {}",
                 listed.join(", ")
             )
         })
@@ -207,10 +209,14 @@ impl<'a> Placer<'a> {
                 .is_none_or(|it| it.is_up && (it.vacated || !it.cordoned))
         };
         let workers = view.workers().filter(|it| takes_pods(&it.host.name));
+        let expected_inventory = |seen: &Seen<'_>| {
+            let mut inventory = seen.inventory()?;
+            let joins = view.cluster.node(&seen.host.name).is_none();
+            inventory.has_btrfs |= joins && packages::installs(view, seen, "btrfs-progs");
+            Some((seen.host.name.clone(), inventory))
+        };
         Self {
-            workers: workers
-                .filter_map(|it| Some((it.host.name.clone(), it.inventory()?)))
-                .collect(),
+            workers: workers.filter_map(expected_inventory).collect(),
             claims: volumes(view)
                 .map(|it| (it.claim(), it.node.clone()))
                 .collect(),
