@@ -12,6 +12,7 @@ use super::corrections::{Correction, Owner, Place, Registration, full_name, volu
 use super::new_claim::{claim_object, find_claim, volume_spec};
 use crate::host::site::{Refusal, Site};
 use crate::model::kube::{self, Pod};
+use crate::volumes::phases::transfer::pods::remove_node_label;
 
 const VOLUMES: &str = "persistentvolumes";
 pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
@@ -26,6 +27,17 @@ type VolumeUsers = BTreeMap<String, BTreeSet<String>>;
 
 /// Makes one correction, and reports it.
 pub(crate) fn correct(site: &Site<'_>, correction: &Correction) -> Result<()> {
+    // The restored Node of a former worker looks ready for a minute, and has no controller that would remove the label.
+    if let Correction::Relocate(volume, place)
+    | Correction::Register(Registration {
+        existing: Some(volume),
+        place: Some(place),
+        ..
+    }) = correction
+        && place.node != volume.node
+    {
+        remove_node_label(site, volume)?;
+    }
     let notice = match correction {
         Correction::Retain(volume) => {
             retain(site, volume)?;

@@ -4,7 +4,7 @@
 //! deleted only after the new one is mounted. An interruption therefore leaves one copy that counts.
 
 mod copy;
-mod pods;
+pub(crate) mod pods;
 pub(crate) mod replace;
 mod rounds;
 

@@ -26,24 +26,26 @@ pub(super) enum Stop {
     Forget,
 }
 
+/// Keeps the scheduler from placing a volume's pods on its current Node, if that exists.
+pub(crate) fn remove_node_label(site: &Site<'_>, volume: &Volume) -> Result<()> {
+    let kube = site.kube();
+    if kube
+        .get(&kube::names("nodes").name(&volume.node))?
+        .is_none()
+    {
+        return Ok(());
+    }
+    let patch = json!({"metadata": {"labels": {volume::node_label(volume.name()): null}}});
+    kube.patch("nodes", None, &volume.node, &patch)
+}
+
 /// Keeps new pods away from the volumes, and stops those that use them.
 pub(super) fn stop_pods(site: &Site<'_>, group: &[Transfer], how: Stop) -> Result<()> {
     let is_planned = how == Stop::Evict;
     let volumes = || group.iter().map(|it| &it.volume);
     for volume in volumes().filter(|it| it.copy().is_some() && !it.awaits_switch()) {
         hold(site, volume.name(), true)?;
-        if site
-            .kube()
-            .get(&kube::names("nodes").name(&volume.node))?
-            .is_some()
-        {
-            site.kube().patch(
-                "nodes",
-                None,
-                &volume.node,
-                &json!({"metadata": {"labels": {volume::node_label(volume.name()): null}}}),
-            )?;
-        }
+        remove_node_label(site, volume)?;
     }
     for volume in volumes() {
         let (host, what) = (
