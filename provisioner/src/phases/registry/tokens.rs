@@ -238,6 +238,7 @@ mod tests {
         };
         assert_eq!(due_by_age(&token(Some(true)), &known(None)), None);
         assert!(due_by_age(&token(Some(true)), &known(Some(pki::DAY))).is_some());
+        assert_eq!(due_by_age(&token(None), &known(None)), None);
         assert!(due_by_age(&token(Some(false)), &known(None)).is_some());
     }
 
