@@ -5,16 +5,14 @@
 
 use std::time::Duration;
 
-use agent::facts::Condition;
 use agent::layout::PACKAGES_TRIED;
 use anyhow::{Result, bail};
 
 use super::{Phase, record, transient_unit};
 use crate::host::site::Site;
 use crate::model::plan::action::Packages;
-use crate::model::plan::packages::{self, Need};
+use crate::model::plan::packages::{self, Package};
 use crate::model::plan::{Action, Plan, Seen, Step, View};
-use crate::model::render;
 use crate::model::target::Remedy;
 
 const UNIT: &str = "gatehouse-packages.service";
@@ -47,43 +45,23 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 fn step(phase: Phase, view: &View<'_>, seen: &Seen<'_>) -> Option<Step> {
-    let missing = packages::missing(view, seen);
-    if missing.is_empty() || !packages::has_mirror(seen) {
-        return None;
-    }
-    let is_required = missing.iter().any(|(_, need)| match need {
-        Need::None | Need::Feature => false,
-        Need::Install(component) => !is_installed(view, seen, component),
-        Need::ProxyBackend(_) => true,
-    });
-    let conditions = &seen.facts.setup.system.conditions;
-    if !is_required && conditions.contains(&Condition::PackagesTried) {
-        return None;
-    }
-    let names = Vec::from_iter(missing.iter().map(|(package, _)| package.name));
+    let installation = packages::installation(view, seen)?;
+    let names = Vec::from_iter(installation.packages.iter().map(|it| it.name));
     let what = format!("install {} with apt", names.join(", "));
-    let reasons = missing
-        .iter()
-        .map(|(package, _)| format!("the host needs {} for {}", package.name, package.purpose));
+    let reason = |it: &&Package| format!("the host needs {} for {}", it.name, it.purpose);
     let timeout = match record::is_member(view, &seen.host.name) {
         true => MEMBER_TIMEOUT,
         false => NEW_HOST_TIMEOUT,
     };
     let action = Action::Install(Packages {
         names,
-        is_required,
+        is_required: installation.is_required,
         timeout,
     });
     Some(Step {
-        reasons: reasons.collect(),
+        reasons: installation.packages.iter().map(reason).collect(),
         ..Step::new(phase, &seen.host.name, what, "", action)
     })
-}
-
-fn is_installed(view: &View<'_>, seen: &Seen<'_>, component: &str) -> bool {
-    let components = render::components_named(&view.context(seen), |name| name == component);
-    let mut units = components.iter().filter_map(|it| it.unit);
-    units.all(|unit| seen.facts.has_own(unit))
 }
 
 /// Runs [`Action::Install`].

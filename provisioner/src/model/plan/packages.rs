@@ -164,12 +164,33 @@ pub(crate) fn missing(view: &View<'_>, seen: &Seen<'_>) -> Vec<(&'static Package
     needs.filter(|(_, need)| *need != Need::None).collect()
 }
 
-/// Whether a plan is certain to try to install this package on a host.
-pub(crate) fn installs(view: &View<'_>, seen: &Seen<'_>, name: &str) -> bool {
+/// The packages that a plan installs on a host.
+pub(crate) struct Installation {
+    pub(crate) packages: Vec<&'static Package>,
+    /// Whether the run fails without them.
+    pub(crate) is_required: bool,
+}
+
+/// `None` if nothing is missing or apt has no source, or if only features lack packages and those were tried recently.
+pub(crate) fn installation(view: &View<'_>, seen: &Seen<'_>) -> Option<Installation> {
+    let missing = missing(view, seen);
+    let is_required = missing.iter().any(|(_, need)| match need {
+        Need::None | Need::Feature => false,
+        Need::Install(component) => !is_installed(view, seen, component),
+        Need::ProxyBackend(_) => true,
+    });
     let conditions = &seen.facts.setup.system.conditions;
-    has_mirror(seen)
-        && !conditions.contains(&Condition::PackagesTried)
-        && missing(view, seen).iter().any(|it| it.0.name == name)
+    let is_due = is_required || !conditions.contains(&Condition::PackagesTried);
+    (!missing.is_empty() && has_mirror(seen) && is_due).then(|| Installation {
+        packages: missing.iter().map(|it| it.0).collect(),
+        is_required,
+    })
+}
+
+fn is_installed(view: &View<'_>, seen: &Seen<'_>, component: &str) -> bool {
+    let components = render::components_named(&view.context(seen), |name| name == component);
+    let mut units = components.iter().filter_map(|it| it.unit);
+    units.all(|unit| seen.facts.has_own(unit))
 }
 
 /// Whether apt has a source on this host.

@@ -209,14 +209,10 @@ impl<'a> Placer<'a> {
                 .is_none_or(|it| it.is_up && (it.vacated || !it.cordoned))
         };
         let workers = view.workers().filter(|it| takes_pods(&it.host.name));
-        let expected_inventory = |seen: &Seen<'_>| {
-            let mut inventory = seen.inventory()?;
-            let joins = view.cluster.node(&seen.host.name).is_none();
-            inventory.has_btrfs |= joins && packages::installs(view, seen, "btrfs-progs");
-            Some((seen.host.name.clone(), inventory))
-        };
+        let with_inventory =
+            |it: &Seen<'_>| Some((it.host.name.clone(), expected_inventory(view, it)?));
         Self {
-            workers: workers.filter_map(expected_inventory).collect(),
+            workers: workers.filter_map(with_inventory).collect(),
             claims: volumes(view)
                 .map(|it| (it.claim(), it.node.clone()))
                 .collect(),
@@ -370,6 +366,16 @@ impl<'a> Placer<'a> {
         }
         groups
     }
+}
+
+/// A worker's inventory. One that joins in this plan has the packages that the plan installs.
+pub(crate) fn expected_inventory(view: &View<'_>, seen: &Seen<'_>) -> Option<Inventory> {
+    let mut inventory = seen.inventory()?;
+    let joins = view.cluster.node(&seen.host.name).is_none();
+    let installation = packages::installation(view, seen).filter(|_| joins);
+    let mut packages = installation.into_iter().flat_map(|it| it.packages);
+    inventory.has_btrfs |= packages.any(|it| it.name == "btrfs-progs");
+    Some(inventory)
 }
 
 fn total(group: &[Transfer]) -> u64 {

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use agent::facts::{Condition, Facts, FileFact, Place, Proxy, Route, SysctlSetting, UnitFact};
+use agent::storage::{stream, volume::Inventory};
 use config::cluster::ClusterSpec;
 use config::plans::Size;
 
 use super::super::tests::{FILE, healthy, spec, succeeded, with_view};
 use super::*;
+use crate::model::state::INVENTORY;
 use crate::planning::planner;
+use crate::volumes::model::placement::expected_inventory;
 
 const ITEM_BYTES: u64 = 10 << 20;
 
@@ -304,7 +307,26 @@ fn with_mirror(
         .then_some(Condition::PackagesTried)
         .into_iter()
         .collect();
-    let steps = with_view(&file(), &hosts, |view| planner::plan(view).steps);
+    let mut listing = Vec::new();
+    let has_btrfs = !programs.contains(&"mkfs.btrfs");
+    let inventory = Inventory {
+        has_btrfs,
+        ..Inventory::default()
+    };
+    stream::write_result(&mut listing, Ok(inventory)).unwrap();
+    let commands = &mut hosts.get_mut("w1").unwrap().commands;
+    commands.insert(
+        INVENTORY.to_owned(),
+        succeeded(String::from_utf8(listing).unwrap()),
+    );
+    let steps = with_view(&file(), &hosts, |view| {
+        let steps = planner::plan(view).steps;
+        // Volumes are placed on a new worker that has their tools, or gets them in the plan.
+        let inventory = expected_inventory(view, view.workers().next().unwrap());
+        let installs_btrfs = steps.iter().any(|it| it.what.contains("btrfs-progs"));
+        assert_eq!(inventory.unwrap().has_btrfs, has_btrfs || installs_btrfs);
+        steps
+    });
     let installations = steps.into_iter().filter_map(|step| match step.action {
         Action::Install(packages) => Some((step.what, packages.is_required)),
         _ => None,
