@@ -62,8 +62,11 @@ expect 0 'secrets are replaced' provisioner platform rotate ssh-key --yes
 for host in i1 edge-2; do playground kill "$host"; done
 describe_with i2 edge-3
 ssh i2 mount -t tmpfs shared /mnt
-expect 0 'adopted as "blog"' provisioner platform restore --from shared --yes
+# The restore replaces the backup's secrets, so only a retired key proves the later order.
+expect 1 'is not adopted: .*"blog"' provisioner platform restore --from shared --yes
 grep "hosts reject its SSH key" output
+order=$(sed -n 's/.*the order \([0-9a-f]*\) is not adopted.*/\1/p' output)
+expect 0 'adopted as "blog"' provisioner platform restore --from shared --yes --trust-orders "$order"
 rm netrc
 dns edge-3
 page
