@@ -52,11 +52,6 @@ fn refused(problem: &Problem, error: &ClientError) -> Outcome {
             elsewhere: true,
         },
         // One router that was rolled back must not take the route from all the others.
-        _ if lacks("client_certificate") => Outcome::Failed {
-            error: format!("{error}: upgrade this router for mutual TLS"),
-            retry_after: None,
-            elsewhere: true,
-        },
         _ if RouteOptions::NAMES.iter().any(|it| lacks(it)) => Outcome::Failed {
             error: format!("{error}: upgrade this router for that route option"),
             retry_after: None,
@@ -92,12 +87,11 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_without_mutual_tls_is_skipped() {
+    fn a_registry_that_lacks_a_route_option_is_skipped() {
         let problem = Box::new(Problem {
             status: StatusCode::UNPROCESSABLE_ENTITY,
             reason: Some("invalid".to_owned()),
-            detail: "unknown field `client_certificate`, expected `server_name` or `trust`"
-                .to_owned(),
+            detail: "unknown field `client_connections`, expected `host` or `endpoint`".to_owned(),
             host: None,
             retry_after: None,
         });

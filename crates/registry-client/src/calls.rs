@@ -68,8 +68,7 @@ impl Client {
         self.json(question, MAX_ANSWER, deadline).await
     }
 
-    /// Asks whether an announcement would be accepted, and changes nothing. A registry that is too
-    /// old for dry runs has no objection.
+    /// Asks whether an announcement would be accepted, and changes nothing.
     pub async fn check_announcement(
         &self,
         tenant: &str,
@@ -81,16 +80,7 @@ impl Client {
             &[("dry_run", Some("true"))],
         );
         let question = with_body(Method::PUT, path, announcement);
-        let rejects_the_query = |error: &ClientError| {
-            let problem = error.problem();
-            problem.is_some_and(|it| {
-                it.status == StatusCode::BAD_REQUEST && it.detail.starts_with("query:")
-            })
-        };
-        match self.call(question, MAX_ANSWER, DEADLINE).await {
-            Err(error) if !rejects_the_query(&error) => Err(error),
-            _ => Ok(()),
-        }
+        self.call(question, MAX_ANSWER, DEADLINE).await.map(drop)
     }
 
     /// Withdraws everything of an instance; fine if there is nothing.

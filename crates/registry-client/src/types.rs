@@ -290,10 +290,6 @@ fn known_options<'de, D: Deserializer<'de>>(input: D) -> Result<RoutePolicy, D::
     RoutePolicy::from_json(&options.into()).map_err(serde::de::Error::custom)
 }
 
-fn reported_options<'de, D: Deserializer<'de>>(input: D) -> Result<Option<RoutePolicy>, D::Error> {
-    RoutePolicy::deserialize_reported(input).map(Some)
-}
-
 /// A zone: host names leased to a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Zone {
@@ -306,14 +302,10 @@ pub struct Zone {
     pub addresses: Vec<String>,
     /// Whether zones of other tenants may overlap with this one.
     pub shared: bool,
-    /// Options for the routes in this zone. Absent if the registry is too old for them.
-    #[serde(
-        default,
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "reported_options"
-    )]
+    /// Options for the routes in this zone.
+    #[serde(deserialize_with = "RoutePolicy::deserialize_reported")]
     #[schema(value_type = BTreeMap<String, String>)]
-    pub options: Option<RoutePolicy>,
+    pub options: RoutePolicy,
     /// Store revision of the last change; in quotes, it is the entity tag.
     pub revision: i64,
 }

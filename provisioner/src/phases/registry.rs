@@ -196,8 +196,6 @@ fn lease(phase: Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
     let Some(first) = view.masters().next() else {
         return;
     };
-    // Only a zone shows whether the registry supports them, so a new cluster's follow in the next round.
-    let has_options = held.zones.iter().any(|it| it.options.is_some());
     // The cluster leases its ports itself, as copies of its applications' zone.
     let is_port = |it: &&String| HostMatch::parse(it).is_ok_and(|it| it.port().is_some());
     let ports = held.zones.iter().map(|it| &it.pattern).filter(is_port);
@@ -226,15 +224,12 @@ fn lease(phase: Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
         } else {
             &view.spec.edge.apps
         };
-        let options = match has_options {
-            true => route.policy.without_http_only().into(),
-            false => RoutePolicy::default(),
-        };
+        let options: RoutePolicy = route.policy.without_http_only().into();
         let reason = match zone {
             Some(zone) if zone.addresses.iter().cloned().collect::<BTreeSet<_>>() != addresses => {
                 "it is leased with other addresses"
             }
-            Some(zone) if zone.options.clone().unwrap_or_default() == options => continue,
+            Some(zone) if zone.options == options => continue,
             Some(_) => "its restrictions on clients differ",
             None => "it is not leased to the cluster",
         };

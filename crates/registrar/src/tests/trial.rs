@@ -11,11 +11,7 @@ async fn a_trial_asks_everybody_and_changes_nothing() {
         path if path.starts_with("/v1/instances?tenant=acme&") => {
             Reply::json(200, &json!({"instances": [], "revision": 1}))
         }
-        // As a registry responds that is too old for dry runs.
-        path if path.ends_with("?dry_run=true") => Reply::json(
-            400,
-            &json!({"status": 400, "title": "Bad Request", "reason": "malformed", "detail": "query: this call takes no parameters"}),
-        ),
+        path if path.ends_with("?dry_run=true") => Reply::json(200, &json!({})),
         _ => Reply::status(500),
     };
     let first = Scripted::start(&authority, ready).await;

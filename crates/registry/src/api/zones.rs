@@ -206,7 +206,7 @@ fn shown(tenant: &str, pattern: &HostMatch, zone: &record::Zone, modified: Revis
         pattern: pattern.to_string(),
         addresses: zone.addresses.iter().map(ToString::to_string).collect(),
         shared: zone.shared,
-        options: Some(zone.options.clone()),
+        options: zone.options.clone(),
         revision: modified.0,
     }
 }

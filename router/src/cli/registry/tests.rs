@@ -263,7 +263,7 @@ async fn a_new_token_goes_into_a_file_for_its_owner_alone() {
 fn zone(addresses: &[&str], version: u32) -> Reply {
     let body = json!({
         "tenant": "acme", "pattern": "*.acme.example.org", "addresses": addresses,
-        "shared": false, "revision": version, "evicted": 0,
+        "shared": false, "options": {}, "revision": version, "evicted": 0,
     });
     Reply::json(200, &body).with("etag", &format!("\"{version}\""))
 }

@@ -192,7 +192,7 @@ async fn extend(args: &ExtendArgs, client: &Client) -> Result<Added, ClientError
         let mut spec = ZoneSpec {
             addresses: found.value.addresses.clone(),
             shared: found.value.shared,
-            options: found.value.options.clone().unwrap_or_default(),
+            options: found.value.options.clone(),
         };
         for address in args.addresses.iter().map(ToString::to_string) {
             if !spec.addresses.contains(&address) {
@@ -238,8 +238,7 @@ fn same(zone: &Zone, spec: &ZoneSpec) -> bool {
     let mut there = zone.addresses.clone();
     asked.sort();
     there.sort();
-    (asked, spec.shared) == (there, zone.shared)
-        && zone.options.clone().unwrap_or_default() == spec.options
+    (asked, spec.shared) == (there, zone.shared) && zone.options == spec.options
 }
 
 /// Only if it is still what was found; without a tag it is not for us to overwrite.
@@ -276,13 +275,7 @@ fn listed(zones: &[Zone]) -> String {
             zone.addresses.join(","),
             if zone.shared { "yes" } else { "no" }.to_owned(),
             zone.revision.to_string(),
-            Vec::from_iter(
-                zone.options
-                    .iter()
-                    .flat_map(|it| it.entries())
-                    .map(|it| it.0),
-            )
-            .join(","),
+            Vec::from_iter(zone.options.entries().map(|it| it.0)).join(","),
         ]
     };
     table(

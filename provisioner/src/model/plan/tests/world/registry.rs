@@ -36,7 +36,7 @@ impl World {
                     pattern: pattern.clone(),
                     addresses: addresses.clone(),
                     shared: false,
-                    options: Some(options.clone()),
+                    options: options.clone(),
                     revision: 1,
                 });
                 let mut announcing = self.hosts.keys().filter(|it| self.runs(it, UNIT));
