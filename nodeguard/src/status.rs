@@ -34,7 +34,6 @@ pub struct Status {
     /// What is missing and why, in sentences. Empty when all is well.
     pub problems: Vec<String>,
     /// What its keeper should know although all is well, in sentences.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// The daemon; `None` if none answers, and then the kernel was asked directly.
     pub daemon: Option<DaemonStatus>,
@@ -50,7 +49,6 @@ pub struct Status {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbound: Option<InboundStatus>,
     /// The connection tracking table.
-    #[serde(default)]
     pub conntrack: ConntrackUsage,
 }
 
@@ -66,7 +64,6 @@ pub struct InboundStatus {
     /// All audited packets since the daemon started, including those not in `audited`.
     pub audited_packets: u64,
     /// The number of ranges on the deny list.
-    #[serde(default)]
     pub denied_ranges: usize,
 }
 
@@ -221,7 +218,6 @@ pub struct DeviceStatus {
     /// Why not as asked for.
     pub problem: Option<String>,
     /// How BPF differs here from what the configuration suggests, where that is no fault.
-    #[serde(default)]
     pub note: Option<String>,
 }
 

@@ -123,7 +123,6 @@ pub struct Machine {
     /// Identifies this boot.
     pub boot: String,
     /// Whether an update waits for a reboot.
-    #[serde(default)]
     pub needs_reboot: bool,
     /// 1 or 2: which version of control groups has the memory controller.
     pub cgroups: u32,

@@ -293,12 +293,10 @@ pub struct Target {
     /// Nodes to remove without a drain or a reset.
     pub abandon: Vec<String>,
     /// The workers among them. One that still responds has its volumes moved.
-    #[serde(default)]
     pub dead_workers: Vec<DeadWorker>,
     /// All hosts of both files, by node name.
     pub hosts: BTreeMap<String, Host>,
     /// The nodes and claims whose volumes may be deleted.
-    #[serde(default)]
     pub accepted_losses: Vec<String>,
     /// The newest verified backup.
     pub backup: Option<PathBuf>,
@@ -306,7 +304,6 @@ pub struct Target {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spared: Vec<String>,
     /// Whether the next backup is the final one.
-    #[serde(default)]
     pub is_being_deleted: bool,
     /// For [`Driver::restore`] of a running cluster's control plane: the names of the bindings' credentials that stay valid.
     /// `None` if all hosts are new, and every binding is revoked.
@@ -334,7 +331,6 @@ pub struct NodeFacts {
     /// The bound claims whose volumes would be lost with it, as `NAMESPACE/NAME`.
     pub claims: Option<Vec<String>>,
     /// The claims whose data cannot be read, and would be restored from backups of these times.
-    #[serde(default)]
     pub rollbacks: BTreeMap<String, Millis>,
 }
 

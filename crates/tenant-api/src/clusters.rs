@@ -13,7 +13,6 @@ pub struct Plans {
     /// The first is the default.
     pub plans: Vec<Plan>,
     /// What the values of the parameter `size` mean.
-    #[serde(default)]
     pub sizes: Vec<HostSize>,
 }
 
@@ -228,7 +227,6 @@ pub struct Cluster {
     /// For how many seconds a delete can be undone.
     pub undelete_seconds: u64,
     /// What runs in it, unless the last health check could not read that.
-    #[serde(default)]
     pub applications: Option<crate::Applications>,
     /// When its hosts are patched, unless that is declined or it is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -258,7 +256,6 @@ pub struct Node {
     /// `joining`, `up`, `down`, `unknown` or `leaving`.
     pub state: String,
     /// Its load, if the last health check has reached it.
-    #[serde(default)]
     pub usage: Option<crate::ResourceUsage>,
 }
 
@@ -291,7 +288,6 @@ pub struct Volumes {
     /// By claim, including deleted claims that have restore points.
     pub volumes: Vec<Volume>,
     /// Whether the last check is older than 30 seconds, so that a new claim may be missing. A new check is then due.
-    #[serde(default)]
     pub stale: bool,
 }
 

@@ -54,7 +54,6 @@ pub struct Credential {
     /// The user who created it, unless a platform did.
     pub created_by: Option<String>,
     /// The other users who have downloaded it.
-    #[serde(default)]
     pub downloaded_by: Vec<String>,
     /// When it expires.
     pub expires: Option<String>,

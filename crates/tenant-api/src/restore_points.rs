@@ -18,22 +18,17 @@ pub struct RestorePoint {
     /// Its age by the broker's clock.
     pub age_seconds: Option<u64>,
     /// The values for the parameter `restore_point`. A restore point with a name does not expire.
-    #[serde(default)]
     pub names: Vec<String>,
     /// Whether it has the data that a restore replaced. Only its exact time selects it.
-    #[serde(default)]
     pub undo: bool,
     /// When a restore to an earlier point replaced this data. Only its name, or a time before that restore, selects it.
     #[serde(default)]
     pub superseded: Option<String>,
     /// Whether the last check could not read it. Only its exact time or its name selects it.
-    #[serde(default)]
     pub unreadable: bool,
     /// The other claims that were captured at the same instant, and must be restored with this one.
-    #[serde(default)]
     pub captured_with: Vec<String>,
     /// The name of the PersistentVolume. It changes when a claim is deleted and created again.
-    #[serde(default)]
     pub volume: String,
 }
 

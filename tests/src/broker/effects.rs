@@ -292,7 +292,7 @@ impl Call<'_> {
         let host = self.world.state().host(self.cluster, node).clone();
         let refusal = self.context(
             "confirm",
-            json!([node, {"is_up": !host.is_down, "claims": host.claims}]),
+            json!([node, {"is_up": !host.is_down, "claims": host.claims, "rollbacks": {}}]),
         )?;
         let state = &mut *self.world.state();
         match refusal {

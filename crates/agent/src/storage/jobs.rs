@@ -67,7 +67,6 @@ pub enum Job {
         /// If a static volume's files become an image: its size.
         convert: Option<u64>,
         /// Whether an image gets snapshots, if this worker supports them.
-        #[serde(default)]
         wants_snapshots: bool,
     },
     /// Delete this image of a volume.

@@ -37,7 +37,6 @@ pub struct Captured {
     /// Set if the data is a stream of `btrfs send`. Otherwise it is a tar archive.
     pub snapshot: Option<Snapshot>,
     /// Whether its file system fails its check, and so cannot be mounted.
-    #[serde(default)]
     pub is_damaged: bool,
 }
 

@@ -103,13 +103,10 @@ pub struct Inventory {
     /// The volumes that pods have mounted.
     pub in_use: BTreeSet<String>,
     /// The volumes of each pod that has more than one.
-    #[serde(default)]
     pub used_together: BTreeSet<BTreeSet<String>>,
     /// Whether it has Btrfs and its tools, which volumes with snapshots need.
-    #[serde(default)]
     pub has_btrfs: bool,
     /// Whether its disk is so full that volumes may get no snapshots, or lose them during a transfer.
-    #[serde(default)]
     pub is_crowded: bool,
 }
 
@@ -133,10 +130,8 @@ pub struct Image {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inodes_percent: Option<u8>,
     /// Whether it lies in a Btrfs container.
-    #[serde(default)]
     pub has_snapshots: bool,
     /// Whether it is mounted, but takes no writes after an error.
-    #[serde(default)]
     pub is_read_only: bool,
     /// The claim that it has last served, if its worker has recorded one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

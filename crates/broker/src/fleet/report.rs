@@ -43,7 +43,6 @@ pub struct Fleet {
     /// The latest maintenance of hosts.
     pub maintenance: Option<FleetUpgrade>,
     /// What the clusters depend on.
-    #[serde(default)]
     pub infrastructure: Infrastructure,
     /// In the order of their names.
     pub clusters: Vec<Summary>,
@@ -67,10 +66,8 @@ pub struct Totals {
     /// Running clusters that lack the latest release.
     pub outdated: usize,
     /// Hosts on which an update waits for a reboot.
-    #[serde(default)]
     pub need_reboot: usize,
     /// The component versions that should be replaced.
-    #[serde(default)]
     pub advisories: Vec<Advisory>,
 }
 
@@ -125,21 +122,16 @@ pub struct Summary {
     /// The time up to which it and each of its volumes are backed up.
     pub last_backup: Option<Seconds>,
     /// The same for its volumes alone.
-    #[serde(default)]
     pub last_volume_backup: Option<Seconds>,
     /// The size of its backups, with the data of their volumes.
-    #[serde(default)]
     pub backup_bytes: u64,
     /// What counts against its tenant's quota: that size, and what failed backups have left.
-    #[serde(default)]
     pub charged_backup_bytes: u64,
     /// Days until its first certificate expires.
     pub certificate_days: Option<i64>,
     /// The operating system of each node, as of the last check.
-    #[serde(default)]
     pub systems: BTreeMap<String, System>,
     /// The components of a running cluster, as of the last check.
-    #[serde(default)]
     pub components: BTreeMap<String, Component>,
 }
 
@@ -228,7 +220,6 @@ pub struct Node {
     #[serde(default, rename = "kept")]
     pub is_kept: bool,
     /// If so: when it is released, unless no time releases it.
-    #[serde(default)]
     pub kept_until: Option<Seconds>,
 }
 

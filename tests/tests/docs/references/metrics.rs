@@ -90,7 +90,7 @@ fn router() -> String {
 fn node_guard() -> String {
     let status = json!({
         "node": "w1", "cluster": "acme", "role": "worker", "health": "ok", "problems": [], "drops": [],
-        "daemon": null,
+        "daemon": null, "warnings": [], "conntrack": {"entries": 0, "limit": 0},
         "policy": {"origin": "files", "applied": 0, "nodes": 1, "routers": 1, "peers": 2, "ports": []},
         "nftables": {"enforcing": true, "owned": true},
         "bpf": {"loaded": true, "devices": []},
