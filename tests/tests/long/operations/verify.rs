@@ -133,9 +133,10 @@ fn faults_of_hosts_are_named(site: &Site) {
 }
 
 fn faults_on_the_way_from_the_router_are_named(site: &Site) {
+    // A redirect loops only if the router connects with plain HTTP.
     site.edit_cluster(
-        "f5: {}",
-        "f5: {ssl-redirect: true, client-max-body-size: 1m}",
+        "f5: {}}",
+        "f5: {ssl-redirect: true, client-max-body-size: 1m}}\nedge: {mutual_tls: false}",
     )
     .unwrap();
     site.apply().unwrap();
