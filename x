@@ -119,8 +119,8 @@ Builds and downloads:
   docs            Build the manual as a site with search in target/site, with mdBook. Links to source code lead to
                   GATEHOUSE_SOURCE_URL, by default to this checkout.
 
-  bpf [write]     Rebuild the node guard's BPF object from ebpf/ and compare it with the committed one. After a change
-                  in ebpf/, use `write` to replace the committed object.
+  bpf [write]     Rebuild the BPF objects from ebpf/ and compare them with the committed ones. After a change
+                  in ebpf/, use `write` to replace those.
 
   hot-code        Rewrite router/hot-code.txt, the functions that the router runs in its benchmark. Release builds place
                   them together, which saves memory; an outdated list only saves less. Needs root and an idle machine.
@@ -161,7 +161,7 @@ Benchmarks (they need an idle machine; see ./x bench NAME --help):
   bench volumes [GIB]
                   Measure PostgreSQL with this much data (default: 2) on a volume: its speed against a plain directory, the
                   stalls and sizes of its backups, and a move against a restart. Needs root, and three times the data plus
-                  30 GB in TMPDIR; 15 minutes for 2 GiB, 45 for 20. Prints the figures of docs/results/volumes.md.
+                  30 GB in TMPDIR; 15 minutes for 2 GiB, 45 for 20.
 
   bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation and of a tenant's
                   list, time of a health sweep, and memory. About 2 minutes. Prints the first tables of docs/results/broker.md.
@@ -559,11 +559,11 @@ fuzz() {
     cargo fuzz --version >/dev/null 2>&1 || tool cargo-fuzz "$FUZZ"
     rm -rf "$scratch"
     if [ $# = 0 ]; then
-        for crate in router nodeguard; do (cd "$crate" && cargo fuzz list); done
+        for crate in router nodeguard crates/blocks; do (cd "$crate" && cargo fuzz list); done
         exit
     fi
     crate=
-    for each in router nodeguard; do [ ! -e "$each/fuzz/fuzz_targets/$1.rs" ] || crate=$each; done
+    for each in router nodeguard crates/blocks; do [ ! -e "$each/fuzz/fuzz_targets/$1.rs" ] || crate=$each; done
     [ -n "$crate" ] || wrong "fuzz: unknown target '$1'; ./x fuzz lists the targets"
     cd "$crate"
     # New inputs go here and not among the ones that were chosen for the repository.

@@ -1,8 +1,8 @@
 #!/bin/sh
-# Builds the node guard's BPF object from the sources in this folder.
+# Builds the BPF objects of the node guard and of the volumes' tracker from the sources in this folder.
 #
-#   build.sh write        replaces the committed pair: nodeguard.bpf.o and nodeguard.bpf.json, which says what it is made of
-#   build.sh check OUT    builds into OUT. With the recorded tools, OUT must be the committed object, byte for byte;
+#   build.sh write        replaces nodeguard.bpf.o, tracker.bpf.o, and nodeguard.bpf.json, which says what they are made of
+#   build.sh check OUT    builds the guard's into OUT. With the recorded tools, both must be the committed ones, byte for byte;
 #                         with others it exits 0 and says that OUT has to pass the tests instead
 #   build.sh other OUT    the same sources for the instructions of older kernels: another object that must do the same, for
 #                         the tests of upgrades
@@ -18,6 +18,8 @@ object=$here/nodeguard.bpf.o
 record=$here/nodeguard.bpf.json
 target=${CARGO_TARGET_DIR:-$here/../target}/ebpf
 triple=bpfel-unknown-none
+tracker=$here/tracker.bpf.o
+built_tracker=$target/$triple/release/tracker
 LC_ALL=C
 export LC_ALL
 
@@ -66,7 +68,7 @@ build() {
     unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_TARGET RUSTC_WRAPPER RUSTC_WORKSPACE_WRAPPER
     cd "$here"
     # Cargo does not know that the linker is one of the sources.
-    rm -rf "$target/$triple/release/nodeguard" "$target/$triple/release/build/gatehouse-ebpf"
+    rm -rf "$built_tracker" "$target/$triple/release/nodeguard" "$target/$triple/release/build/gatehouse-ebpf"
     if [ -n "$rustc" ]; then
         # aya-ebpf uses assembly for BPF, which no stable compiler admits to know.
         RUSTC=$rustc RUSTC_BOOTSTRAP=1 CARGO_TARGET_BPFEL_UNKNOWN_NONE_LINKER=$here/linker.sh \
@@ -80,8 +82,10 @@ build() {
 
 write() {
     build "$object"
+    cp "$built_tracker" "$tracker"
     {
         printf '{\n  "object": "%s",\n  "sources": "%s",\n' "$(hash_of "$object")" "$(source_hash)"
+        printf '  "tracker": "%s",\n' "$(hash_of "$tracker")"
         printf '  "rustc": "%s",\n  "linker": "%s",\n  "files": [\n' "$compiler" "$linker"
         sources | sed 's/.*/    "&",/; $s/,$//'
         printf '  ]\n}\n'
@@ -97,8 +101,8 @@ check() {
         echo "built with other tools than the committed object: $1 has to pass the tests"
         echo "  recorded: $(recorded rustc); $(recorded linker)"
         echo "  here:     $compiler; $linker"
-    elif cmp "$object" "$1"; then
-        echo "the committed object comes from these sources, byte for byte"
+    elif cmp "$object" "$1" && cmp "$tracker" "$built_tracker"; then
+        echo "the committed objects come from these sources, byte for byte"
     else
         die "the same tools make another object of these sources: $1"
     fi

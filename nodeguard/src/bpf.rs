@@ -15,7 +15,6 @@
 
 mod attach;
 mod bpffs;
-mod btf;
 mod counters;
 mod difference;
 mod error;

@@ -67,6 +67,8 @@ fn the_object_was_made_of_the_sources_in_the_tree() {
 fn the_object_is_the_recorded_one() {
     let object = fs::read(folder().join("nodeguard.bpf.o")).unwrap();
     assert_eq!(record()["object"], hash(&object));
+    let tracker = fs::read(folder().join("tracker.bpf.o")).unwrap();
+    assert_eq!(record()["tracker"], hash(&tracker));
 }
 
 #[test]

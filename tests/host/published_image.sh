@@ -38,4 +38,3 @@ edge: {mutual_tls: false}
 END
 "$provisioner" apply --yes
 "$provisioner" plan
-on_host sudo btrfs version

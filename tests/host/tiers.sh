@@ -70,13 +70,13 @@ subject() {
     case $1 in
         router) needs='edge guard postgres sshd haproxy:haproxy keepalived:keepalived ngtcp2-client:gtlsclient pebble:pebble' crates=router binaries='router nodeguard' ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
-        guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge etcd hosts parts kubernetes' crates='deletion sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
+        guard) needs=guard crates='btf nodeguard' binaries=nodeguard ;;
+        provisioner) needs='edge etcd hosts parts kubernetes e2fsprogs:mkfs.ext4 btrfs-progs:btrfs zstd:zstd python3:python3' crates='deletion blocks sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
         broker) needs='edge etcd glewlwyd sshd python3-openstacksdk:/usr/bin/openstack-inventory' crates='tenant-api broker kubeconfig client' binaries='provisioner provisioner-agent gatehouse' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner provisioner-agent gatehouse' ;;
-        fast) needs='openssl:openssl openssh-client:ssh-keygen' crates='config terminal daemon deletion tenant-api kubeconfig certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
+        fast) needs='openssl:openssl openssh-client:ssh-keygen' crates='config terminal daemon deletion btf blocks tenant-api kubeconfig certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }

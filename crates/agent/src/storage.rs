@@ -1,5 +1,4 @@
-//! Persistent volumes on a worker. Each is an ext4 image, mounted through a loop device. One that is backed up lies in a Btrfs
-//! container of its own, which provides snapshots and the differences between them.
+//! Persistent volumes on a worker. Each is an ext4 image, mounted through a loop device. The crate `blocks` finds its changes.
 //!
 //! A PersistentVolume names the worker and the copy that hold its data ([`volume`]), so one API request commits a move or a
 //! restore. The controller makes the worker follow those objects. The provisioner copies data with [`jobs`].
@@ -9,15 +8,13 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
-mod headroom;
 mod sparse;
 pub mod stream;
 mod system;
 pub mod volume;
 
-mod blocks;
+mod history;
 mod mounts;
-mod prefetch;
 mod records;
 pub mod snapshot;
 

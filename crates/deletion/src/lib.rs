@@ -36,7 +36,7 @@ pub enum Asset {
     ReplacedDirectory,
     /// A copy of a volume that no pod has used.
     StagedCopy,
-    /// A Btrfs snapshot on a worker, on which an incremental backup or move builds.
+    /// A snapshot in a volume's Btrfs container.
     WorkerSnapshot,
     /// The record of a restore point, or of the volumes in a backup file.
     RestorePoint,

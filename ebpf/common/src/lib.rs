@@ -17,3 +17,4 @@ pub mod imports;
 pub mod inbound;
 pub mod packet;
 pub mod table;
+pub mod tracker;

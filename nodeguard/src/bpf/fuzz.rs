@@ -4,7 +4,6 @@ use ebpf_common::decide::{Action, decide};
 use ebpf_common::packet::{Flow, is_truncated, parse};
 use ebpf_common::table::Unparsed;
 
-use super::btf::Functions;
 use super::tables::Tables;
 
 /// Judges a frame and all its beginnings.
@@ -30,19 +29,4 @@ fn judged(frame: &[u8]) -> Result<(Flow, Action), Unparsed> {
     let mut flow = Flow::EMPTY;
     parse(&frame, None, &mut flow)?;
     Ok((flow, decide(&flow, &Tables::default())))
-}
-
-/// Reads the bytes as the BTF of a kernel and of its module.
-///
-/// # Panics
-/// If a function has an ID that so few bytes cannot hold.
-pub fn btf(bytes: &[u8]) {
-    let Ok(kernel) = Functions::of_kernel(bytes) else {
-        return;
-    };
-    let module = kernel.of_module(bytes);
-    for functions in module.iter().chain([&kernel]) {
-        let id = functions.id("lookup").unwrap_or_default();
-        assert!(id as usize <= bytes.len());
-    }
 }

@@ -6,8 +6,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use aya_obj::generated::{BPF_PSEUDO_KFUNC_CALL, bpf_insn};
 use ebpf_common::imports::{IS_LINKED, RELEASE, SKB_LOOKUP, XDP_LOOKUP};
 
-use super::btf::{BtfError, Functions};
 use super::kernel;
+use btf::{BtfError, Types};
 
 const KERNEL: &str = "vmlinux";
 const MODULE: &str = "nf_conntrack";
@@ -50,7 +50,7 @@ impl ConntrackImports {
     pub(super) fn find() -> Result<Self, ImportError> {
         let (_, kernel_btf) = kernel::btf_named(KERNEL)?.ok_or(ImportError::NoBtf)?;
         let (module, module_btf) = kernel::btf_named(MODULE)?.unzip();
-        let mut functions = Functions::of_kernel(&kernel_btf)?;
+        let mut functions = Types::of_kernel(&kernel_btf)?;
         if let Some(btf) = &module_btf {
             functions = functions.of_module(btf)?;
         }

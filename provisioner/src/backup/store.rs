@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 
+use agent::storage::snapshot::StreamFormat;
 use anyhow::{Context as _, Result, bail, ensure};
 use deletion::{Asset, Deletion, Expiry, Reason};
 use serde::{Deserialize, Serialize};
@@ -40,11 +41,11 @@ pub(crate) trait SnapshotStore {
     /// The size of a local repository's data files, which is much cheaper to read than [`Self::size`].
     fn pack_bytes(&self) -> Option<u64>;
 
-    /// Makes a snapshot of what `produce` writes, unless that fails.
+    /// Makes a snapshot of what `produce` writes, unless that fails. Without a format, that is a tar archive.
     fn write(
         &self,
         tag: &str,
-        is_stream: bool,
+        format: Option<StreamFormat>,
         produce: &mut dyn FnMut(&mut dyn Write) -> Result<()>,
     ) -> Result<Stored>;
 
@@ -52,7 +53,7 @@ pub(crate) trait SnapshotStore {
     fn read(
         &self,
         snapshot: &str,
-        is_stream: bool,
+        format: Option<StreamFormat>,
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
     ) -> Result<()>;
 
@@ -236,7 +237,7 @@ impl dyn SnapshotStore + '_ {
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
     ) -> Result<()> {
         self.generation(content.generation())
-            .read(snapshot, content.is_stream(), consume)
+            .read(snapshot, content.format(), consume)
     }
 }
 

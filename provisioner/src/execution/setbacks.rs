@@ -127,7 +127,9 @@ fn is_add_on(step: &Step) -> bool {
             | Action::RemoveManifest(_)
             | Action::Ingress(_)
             | Action::Addon(..)
-            | Action::Volume(VolumeChange::Resume(_) | VolumeChange::Forget(_))
+            | Action::Volume(
+                VolumeChange::Resume(_) | VolumeChange::Forget(_) | VolumeChange::Convert(_)
+            )
     )
 }
 

@@ -66,8 +66,9 @@ impl Transport for Hosts {
         let mut command = Command::new("sh");
         command.args([
             "-c",
-            r#"printf %s "$0"; exec >&-; cat >/dev/null; exit $1"#,
-            &output,
+            r#"printf %b "$0"; exec >&-; cat >/dev/null; exit $1"#,
+            // An argument cannot hold a NUL.
+            &output.replace('\\', r"\\").replace('\0', r"\0000"),
             &status.to_string(),
         ]);
         Some(command)

@@ -144,7 +144,11 @@ impl Step {
                 Action::Reset(_)
                     | Action::Resize
                     | Action::Maintain(_)
-                    | Action::Volume(VolumeChange::Move(_) | VolumeChange::Rescue(_, _))
+                    | Action::Volume(
+                        VolumeChange::Move(_)
+                            | VolumeChange::Convert(_)
+                            | VolumeChange::Rescue(_, _)
+                    )
                     | Action::Node(
                         NodeChange::Vacate
                             | NodeChange::Drain

@@ -81,6 +81,7 @@ fn plan_phase(phase: Phase, view: &View<'_>, cluster: &ClusterPart, plan: &mut P
         Phase::Resize => sizes::plan(phase, view, cluster, plan),
         Phase::HostRemoval => nodes::plan_departures(phase, view, cluster, plan),
         Phase::Cleanup => guard::plan_departures(phase, view, plan),
+        Phase::Volumes => crate::volumes::phases::conversion::plan(phase, view, plan),
         // These phases are not part of a cluster's `apply`.
         Phase::Setup
         | Phase::Store

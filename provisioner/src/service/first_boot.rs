@@ -225,7 +225,7 @@ mod tests {
             document["packages"]
                 .as_array()
                 .unwrap()
-                .contains(&json!("btrfs-progs"))
+                .contains(&json!("e2fsprogs"))
         );
         assert!(!format!("{first:?}").contains("PRIVATE"));
     }

@@ -180,6 +180,7 @@ fn activity(phase: Phase) -> &'static str {
         Phase::Resize => "applying host sizes",
         Phase::HostRemoval => "removing hosts",
         Phase::Cleanup => "cleaning up",
+        Phase::Volumes => "converting volumes",
         other => other.display_name(),
     }
 }

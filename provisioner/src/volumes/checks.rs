@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use agent::storage::volume::{
-    BACKED_UP, BACKUP_ERROR, HELD, Inventory, MAX_PER_WORKER, RESTORED, RESTORED_FROM, Volume,
+    BACKED_UP, BACKUP_ERROR, CONVERSION_ERROR, HELD, Inventory, MAX_PER_WORKER, RESTORED,
+    RESTORED_FROM, Volume,
 };
 use config::roles::Role;
 use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
@@ -271,18 +272,11 @@ impl Report {
                 "the volume {claim} is retained without a claim: bind a claim to it, or set its reclaim policy to Delete to delete its data"
             ));
         }
-        let has_snapshots = inventory.map_or(volume.has_snapshots(), |it| {
-            it.has_snapshots(&volume.location)
-        });
         if volume.is_backed_up() {
             self.protected.push(claim.clone());
-            if let Some(inventory) =
-                inventory.filter(|_| !has_snapshots && !is_missing(volume, inventory))
-            {
-                self.notices
-                    .push(without_snapshots(view, volume, inventory));
-            }
         }
+        self.notices
+            .extend(inventory.and_then(|it| unconverted(view, volume, it)));
         if let (Some(..RESTORE_SECONDS), Some(from)) = (age(RESTORED), volume.time(RESTORED_FROM)) {
             self.notices.push(format!(
                 "the volume of {claim} was restored with its data as of {}",
@@ -300,7 +294,7 @@ impl Report {
             inodes_percent: image.and_then(|image| image.inodes_percent),
             backup_age_seconds: age(BACKED_UP).map(i64::unsigned_abs),
             backup: volume.is_backed_up(),
-            snapshots: has_snapshots,
+            snapshots: volume.has_snapshots(),
         });
     }
 
@@ -373,16 +367,31 @@ fn longest_gap(view: &View<'_>, volume: &Volume) -> Option<i64> {
     Some(gap.as_secs().cast_signed().max(MIN_GAP_SECONDS))
 }
 
-fn without_snapshots(view: &View<'_>, volume: &Volume, inventory: &Inventory) -> String {
-    let remedy = match &view.target {
-        _ if !inventory.has_btrfs => format!("{} needs btrfs-progs for that", volume.node),
-        Target::Ordered(_) => "convert it with the parameter convert_volume".to_owned(),
-        target => format!("convert it with `{}`", target.command("volume convert")),
+/// The notice for a volume that is not a plain image.
+fn unconverted(view: &View<'_>, volume: &Volume, inventory: &Inventory) -> Option<String> {
+    let condition = if inventory.is_in_container(&volume.location)
+        && view.stack.release.is_current()
+    {
+        let cause = volume.annotation(CONVERSION_ERROR).map(untrusted::line);
+        let cause = cause.map(|it| format!(", and its conversion has failed ({it})"));
+        format!(
+            "is in a Btrfs container, which slows its writes{}",
+            cause.unwrap_or_default()
+        )
+    } else if !volume.has_snapshots() && volume.is_backed_up() {
+        "has no snapshots, so it has no frequent restore points and each backup pauses its writes"
+            .to_owned()
+    } else {
+        return None;
     };
-    format!(
-        "{} has no snapshots, so it has no frequent restore points and each backup pauses its writes: {remedy}",
+    let remedy = match &view.target {
+        Target::Ordered(_) => "the parameter convert_volume".to_owned(),
+        target => format!("`{}`", target.command("volume convert")),
+    };
+    Some(format!(
+        "{} {condition}: convert it with {remedy}",
         volume.claim()
-    )
+    ))
 }
 
 fn is_missing(volume: &Volume, inventory: Option<&Inventory>) -> bool {

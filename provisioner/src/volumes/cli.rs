@@ -38,7 +38,7 @@ pub(crate) struct VolumeArgs {
 enum VolumeCommand {
     /// Move a claim's volume, and the others that its pods use, to another worker
     ///
-    /// Volumes with snapshots are copied while their pods run. An interrupted move resumes when it is run again.
+    /// Volumes, except static ones, are copied while their pods run. An interrupted move resumes when it is run again.
     Move {
         #[command(flatten)]
         claim: ClaimArgs,
@@ -46,9 +46,9 @@ enum VolumeCommand {
         #[arg(long, value_name = "WORKER")]
         to: Option<String>,
     },
-    /// Give snapshots to a volume that lacks them, and to the others that its pods use
+    /// Convert a static volume, or one in a Btrfs container, to a plain image, with the others that its pods use
     ///
-    /// The pods are down while the data is copied.
+    /// The pods restart. For a static volume, they are down while the data is copied.
     Convert(ClaimArgs),
     /// Add a restore point of the cluster's objects, and of the volumes that have snapshots, to a backup directory
     ///

@@ -1,5 +1,6 @@
 //! Takes volumes off the workers that leave, and repairs their objects.
 
+pub(crate) mod conversion;
 pub(crate) mod transfer;
 
 use std::collections::BTreeMap;
@@ -173,6 +174,7 @@ pub(crate) fn plan_repairs(phase: Phase, view: &View<'_>, plan: &mut Plan) {
 pub(crate) fn run(site: &Site<'_>, host: &str, change: &VolumeChange) -> Result<()> {
     match change {
         VolumeChange::Move(group) => transfer::move_from(site, host, group),
+        VolumeChange::Convert(group) => conversion::run(site, host, group),
         VolumeChange::Rescue(transfers, source) => {
             transfer::rescue(site, host, source.as_deref(), transfers)
         }

@@ -33,11 +33,11 @@ const DESTRUCTIVE: [&str; 9] = [
 /// The number of such calls in each file, and why they need no decision of their own.
 #[rustfmt::skip]
 const KNOWN: [(&str, usize, &str); 17] = [
-    ("crates/agent/src/storage/container.rs", 5, "markers, and the command after a decision"),
+    ("crates/agent/src/storage/container.rs", 2, "the snapshots, after their decision, and a staged copy's marker"),
     ("crates/agent/src/storage/controller/fence.rs", 1, "a marker"),
     ("crates/agent/src/storage/disk.rs", 3, "markers"),
     ("crates/agent/src/storage/records.rs", 1, "the record of a deleted image's claim"),
-    ("crates/agent/src/storage/receive.rs", 1, "a stream in transit"),
+    ("crates/agent/src/storage/history.rs", 1, "indexes and trackers, which hold no data"),
     ("crates/broker/src/replication/copy.rs", 1, "files in transit"),
     ("crates/broker/src/replication/listed_copy.rs", 2, "a manifest, and a damaged download"),
     ("crates/broker/src/replication/repair.rs", 1, "files in transit"),

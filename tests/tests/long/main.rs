@@ -45,6 +45,7 @@ mod placement;
 mod platform;
 mod playground;
 mod postgres;
+mod power_cut;
 mod pressure;
 mod private_site;
 mod registry_drills;

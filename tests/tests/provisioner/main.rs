@@ -9,3 +9,4 @@ mod check;
 mod library;
 mod linking;
 mod released;
+mod snapshots;

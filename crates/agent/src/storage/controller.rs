@@ -4,7 +4,6 @@ mod api;
 mod fence;
 mod objects;
 mod quota;
-mod reclaimer;
 mod retention;
 mod tasks;
 mod upkeep;
@@ -22,8 +21,8 @@ use self::api::{Api, Objects};
 use self::objects::SELECTED_NODE;
 use self::retention::Fate;
 use self::tasks::Task;
-use super::volume::{self, Image, MOUNTED_COPY, SNAPSHOTS, USED, Volume, to_quantity};
-use super::{container, disk, records, server, system};
+use super::volume::{self, Image, MOUNTED_COPY, USED, Volume, to_quantity};
+use super::{disk, records, server, system};
 use crate::controller::{self, Controller, Round};
 
 /// mke2fs's default for a disk.
@@ -44,8 +43,7 @@ pub struct ControllerArgs {
 }
 
 pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
-    system::create_directory(&container::directory())?;
-    // Only its systemd unit has that directory.
+    system::create_directory(volume::ROOT)?;
     upkeep::start();
     if let Some(address) = args.listen {
         let listener =
@@ -139,7 +137,7 @@ impl TaskRunner<'_> {
             .label_node(tasks::label_changes(&objects.node, &volumes, &inventory))
             .await?;
         self.api
-            .publish_room(objects, |class| tasks::room_for(class, &inventory))
+            .publish_room(objects, tasks::room_for(&inventory))
             .await
     }
 
@@ -178,11 +176,10 @@ impl TaskRunner<'_> {
                 })
             }
             Task::Remember(image, claim) => records::write(image, claim),
-            Task::Report(volume, used, has_snapshots) => {
+            Task::Report(volume, used) => {
                 let annotations = json!({
                     MOUNTED_COPY: volume.copy().map(|it| it.to_string()),
                     USED: used.to_string(),
-                    SNAPSHOTS: has_snapshots.to_string(),
                 });
                 self.api
                     .patch_volume(volume, json!({"metadata": {"annotations": annotations}}))
@@ -210,7 +207,6 @@ impl TaskRunner<'_> {
             volume: volume.name().to_owned(),
             bytes: volume.capacity,
             is_staged: true,
-            has_snapshots: volume.is_backed_up(),
             ..Image::default()
         };
         let mounted = match disk::inventory()?

@@ -6,35 +6,40 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use deletion::{Asset, Deletion, Expiry, Reason};
+use blocks::BLOCK_BYTES;
+use blocks::device::LoopDevice;
+use deletion::{Asset, CopyLocation, Deletion, Expiry, Reason};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 
-use super::blocks::BLOCK_BYTES;
-use super::container::{self, Container, ORIGINAL_EXISTS};
-use super::headroom::Headroom;
+use super::container::{self, Container};
 use super::mounts::Mounts;
-use super::records;
 use super::system::{self, names, unless_missing};
 use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ROOT, mount_point};
+use super::{history, records};
 use crate::host::run;
 use crate::protocol::Command;
 
 /// How long a staged copy is kept that no PersistentVolume names, so that an interrupted transfer can resume.
 const KEEP_STAGED: Duration = Duration::from_secs(7 * 86_400);
-/// Covers a snapshot, but not the copy of a volume.
+/// Covers the pause of a capture, but not the copy of a volume.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The controller writes it when a container has used up its headroom.
-pub(super) const EXHAUSTED_MARKER: &str = "/run/gatehouse-storage/exhausted";
+/// A capture writes it when its spool file has filled the disk.
+const EXHAUSTED_MARKER: &str = "/run/gatehouse-storage/exhausted";
+
+/// Why a staged copy can go: it can be made again.
+pub(super) const ORIGINAL_EXISTS: Reason = Reason::VerifiedCopy(CopyLocation::Original);
+pub(super) const NO_ROOM: &str =
+    "the volume's worker has no room for a snapshot: free some space, or move a volume";
 
 /// The file system that holds the images.
 pub(super) struct Space {
-    pub available: u64,
-    /// What no volume may claim. It is for container images, logs and snapshots.
-    pub reserve: u64,
-    /// What not even the headroom of containers may take.
-    pub minimum: u64,
+    available: u64,
+    /// What no volume may claim. It is for container images, logs, indexes and spool files.
+    reserve: u64,
+    /// What not even a spool file may take.
+    minimum: u64,
 }
 
 impl Space {
@@ -50,41 +55,37 @@ impl Space {
         })
     }
 
-    pub(super) fn is_short(&self) -> bool {
-        self.available < self.reserve / 4 * 3
-    }
-
-    /// What the headroom of containers can still take.
+    /// What spool files and reservations can still take.
     pub(super) fn spare(&self) -> u64 {
         self.available.saturating_sub(self.minimum)
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.spare() < 64 << 20
     }
 
-    /// Whether containers cannot extend their headroom, or one has lately given up its snapshots for that reason.
-    pub(super) fn is_crowded(&self) -> bool {
+    /// Whether it is full, or a capture has lately failed for that reason.
+    fn is_crowded(&self) -> bool {
         let marked = fs::metadata(EXHAUSTED_MARKER).and_then(|it| it.modified());
         self.is_full()
             || marked.is_ok_and(|time| time.elapsed().is_ok_and(|age| age.as_secs() < 600))
     }
 
-    /// The size of the largest new volume. Up to half of the reserve pays for the `headroom` of containers.
-    fn room(&self, unallocated: u64, headroom: u64) -> u64 {
-        let covered = headroom
-            .min(self.reserve / 2)
-            .min(self.reserve - self.minimum);
-        (self.available + covered).saturating_sub(self.reserve + unallocated)
+    /// The size of the largest new volume.
+    fn room(&self, unallocated: u64) -> u64 {
+        self.available.saturating_sub(self.reserve + unallocated)
     }
+}
+
+/// Makes the worker count as crowded for a while, so that the caller of a capture can try again without a spool file.
+pub(super) fn note_exhaustion() {
+    let _ = fs::write(EXHAUSTED_MARKER, "\n");
 }
 
 pub(super) fn inventory() -> Result<Inventory> {
     let (mounts, mut images, mut unallocated) = (Mounts::read()?, Vec::new(), 0);
-    let mut headroom = 0;
     for (mut image, allocated) in files()? {
         if !image.is_staged {
-            headroom += allocated.saturating_sub(image.bytes);
             unallocated += image.bytes.saturating_sub(allocated);
         }
         if mounts.images.get(&image.volume) == Some(&image.copy) {
@@ -105,7 +106,7 @@ pub(super) fn inventory() -> Result<Inventory> {
         .into_iter()
         .filter_map(|it| it.parse().ok());
     Ok(Inventory {
-        room: space.room(unallocated, headroom),
+        room: space.room(unallocated),
         is_crowded: space.is_crowded(),
         images,
         directories: numbers
@@ -113,7 +114,6 @@ pub(super) fn inventory() -> Result<Inventory> {
             .collect(),
         used_together: mounts.used_together(),
         in_use: mounts.pods.into_keys().collect(),
-        has_btrfs: container::has_btrfs(),
     })
 }
 
@@ -124,11 +124,11 @@ fn taken_percent(total: u64, available: u64) -> Option<u8> {
 }
 
 /// Each image, with the bytes that its file takes on the disk.
-pub(super) fn files() -> Result<Vec<(Image, u64)>> {
+fn files() -> Result<Vec<(Image, u64)>> {
     let read = |name: &String| {
         let mut image = Image::from_file_name(name)?;
         let metadata = fs::metadata(image.path()).ok()?;
-        image.bytes = match image.has_snapshots {
+        image.bytes = match image.is_in_container {
             true => container::image_bytes(metadata.len()),
             false => metadata.len(),
         };
@@ -142,18 +142,33 @@ fn directory() -> String {
 }
 
 /// Creates or extends an image's file, and reserves blocks for all its data.
-pub(super) fn allocate(image: &Image) -> Result<File> {
-    allocate_part(image, image.bytes)
+fn allocate(image: &Image) -> Result<File> {
+    extend(image, image.bytes, image.bytes)
 }
 
-/// The same for `reserved` bytes.
-pub(super) fn allocate_part(image: &Image, reserved: u64) -> Result<File> {
+/// The same for a staged copy with so much data. One that replaces a copy on this worker reserves nothing, and inherits that one's
+/// room later.
+pub(super) fn allocate_staged(image: &Image, data_bytes: u64) -> Result<File> {
+    match is_replacement(image)? {
+        true => extend(image, data_bytes.min(image.bytes), 0),
+        false => allocate(image),
+    }
+}
+
+/// Whether another copy of a staged image's volume has been in service on this worker.
+pub(super) fn is_replacement(image: &Image) -> Result<bool> {
+    let is_original = |(it, _): &(Image, u64)| it.volume == image.volume && !it.is_staged;
+    Ok(files()?.iter().any(is_original))
+}
+
+/// Gives an image's file its length, if the worker has room for `claimed` bytes of it.
+fn extend(image: &Image, claimed: u64, reserved: u64) -> Result<File> {
     system::create_directory(&directory())?;
     let turn = File::open(directory())?;
     turn.lock()?;
     let (path, found) = (image.path(), inventory()?);
     let before = found.images.iter().find(|it| it.path() == path);
-    let needed = reserved.saturating_sub(before.map_or(0, |it| it.bytes));
+    let needed = claimed.saturating_sub(before.map_or(0, |it| it.bytes));
     ensure!(
         needed <= found.room,
         "there is no room for {} more MiB: free some space on this worker, or use another",
@@ -176,7 +191,7 @@ pub(super) fn allocate_part(image: &Image, reserved: u64) -> Result<File> {
         .mode(0o600)
         .open(&path)?;
     let old_length = file.metadata()?.len();
-    let length = match image.has_snapshots {
+    let length = match image.is_in_container {
         true => container::file_length(image.bytes),
         false => image.bytes,
     };
@@ -192,43 +207,7 @@ pub(super) fn allocate_part(image: &Image, reserved: u64) -> Result<File> {
     Ok(file)
 }
 
-/// What a staged container with so much data reserves. One that replaces a copy on this worker inherits that one's room.
-pub(super) fn initial_reservation(image: &Image, data_bytes: u64) -> Result<u64> {
-    let is_replacement = files()?
-        .iter()
-        .any(|(it, _)| it.volume == image.volume && !it.is_staged);
-    Ok(if is_replacement {
-        data_bytes.min(image.bytes)
-    } else {
-        image.bytes
-    })
-}
-
-/// Reserves as much of a mounted container's headroom as the disk can spare, and returns the result.
-pub(super) fn reserve_headroom(image: &Image) -> Result<Headroom> {
-    let container = Container::at(&image.stem());
-    let headroom = container.headroom(image)?;
-    if !headroom.needs_more() {
-        return Ok(headroom);
-    }
-    let space = Space::read()?;
-    let affordable = headroom.allocated + space.spare();
-    let file = OpenOptions::new().write(true).open(image.path())?;
-    // Something else may have taken the space meanwhile, which the result then shows.
-    let _ = reserve(&file, headroom.wanted().min(affordable));
-    container.headroom(image)
-}
-
-/// Whether a container can afford another snapshot. One that was compacted on a full disk would only have to be compacted again.
-pub(super) fn has_room_for_snapshot(image: &Image) -> Result<bool> {
-    if image.used.is_none() {
-        return Ok(true);
-    }
-    let would_repeat = Container::at(&image.stem()).is_compact() && Space::read()?.is_full();
-    Ok(!would_repeat && reserve_headroom(image)?.allows_snapshot())
-}
-
-/// Fills a file's holes from its start, where Btrfs allocates first, until it takes so many bytes.
+/// Fills a file's holes from its start, until it takes so many bytes.
 fn reserve(file: &File, bytes: u64) -> Result<()> {
     const MIN_STEP: u64 = 16 << 20;
     let mut offset = 0;
@@ -249,14 +228,12 @@ fn reserve(file: &File, bytes: u64) -> Result<()> {
     }
 }
 
-/// Creates a staged image's file, and returns the one for its ext4 file system.
-pub(super) fn create_blank(image: &Image, reserved: u64) -> Result<File> {
+/// Creates the file of a staged image that will get so much data. It reads as zeros.
+pub(super) fn create_blank(image: &Image, data_bytes: u64) -> Result<File> {
     discard(image)?;
-    match image.has_snapshots {
-        true => allocate_part(image, reserved)
-            .and_then(|_| Container::create(image)?.create_image(image.bytes)),
-        false => allocate(image),
-    }
+    // What a deleted image of this name has left must not describe the new one.
+    history::remove(image)?;
+    allocate_staged(image, data_bytes)
 }
 
 /// Creates a staged image with an empty file system.
@@ -274,14 +251,14 @@ pub(super) fn create(image: &Image, bytes_per_inode: u32) -> Result<()> {
     system::run(&Vec::from_iter(
         options
             .split(' ')
-            .chain([&*content.path().to_string_lossy(), &ext4_file(image)?]),
+            .chain([&*content.path().to_string_lossy(), &image.path()]),
     ))?;
     Ok(file.sync_all()?)
 }
 
 /// The file with an image's ext4 file system. Mounts its container, if it has one.
 pub(super) fn ext4_file(image: &Image) -> Result<String> {
-    match image.has_snapshots {
+    match image.is_in_container {
         true => Ok(Container::open(image)?.image()),
         false => Ok(image.path()),
     }
@@ -308,7 +285,7 @@ pub(super) fn publish(image: &Image) -> Result<Image> {
     if Mounts::read()?.read_only.contains(&image.stem()) {
         Container::at(&image.stem()).close()?;
     }
-    if image.is_staged && image.has_snapshots {
+    if image.is_staged && image.is_in_container {
         Container::open(image)?.activate()?;
     }
     let published = Image {
@@ -345,7 +322,15 @@ fn has_unused_end(file: &str) -> Result<bool> {
 
 pub(super) fn mount(file: &str, target: &str) -> Result<()> {
     // Zeroing inode tables would punch holes into the file.
-    system::mount(file, target, "ext4", "noinit_itable,errors=remount-ro")
+    const OPTIONS: &str = "noinit_itable,errors=remount-ro";
+    // A second device would give a file system that is still mounted elsewhere a second set of caches.
+    if let Some(device) = system::device(file)? {
+        return system::mount(device.as_ref(), target, "ext4", OPTIONS);
+    }
+    let device = LoopDevice::attach(file.as_ref())?;
+    let barrier = u8::from(!device.is_write_through);
+    let options = format!("{OPTIONS},barrier={barrier}");
+    system::mount(&device.path, target, "ext4", &options)
 }
 
 /// Unmounts the copy that is in service, and its container.
@@ -374,10 +359,15 @@ pub(super) fn thaw(volume: &str) -> bool {
     system::run(&["fsfreeze", "--unfreeze", &mount_point(volume)]).is_ok()
 }
 
-/// Frees the blocks of a mounted volume's deleted files in its container.
-pub(super) fn trim(volume: &str) {
-    // It only saves space.
-    let _ = system::run(&["fstrim", "--minimum=256K", &mount_point(volume)]);
+/// Makes a mounted volume's deleted files read as zeros, if they are a large part of the `written` bytes of its image.
+pub(super) fn trim(image: &Image, written: u64) -> Result<()> {
+    let used = image.used.unwrap_or(written);
+    if written > used + used / 8 + (16 << 20) {
+        // It only makes a backup smaller.
+        let _ = system::run(&["fstrim", "--minimum=256K", &mount_point(&image.volume)]);
+        keep(image)?;
+    }
+    Ok(())
 }
 
 /// Grows a mounted image. Returns `false` if that has to wait until no pod uses it.
@@ -388,7 +378,7 @@ pub(super) fn grow(image: &Image, bytes: u64) -> Result<bool> {
         ..image.clone()
     })?;
     let file = ext4_file(image)?;
-    if image.has_snapshots {
+    if image.is_in_container {
         Container::open(image)?.expand(image)?;
         let inner = OpenOptions::new().write(true).open(&file)?;
         inner.set_len(bytes.max(inner.metadata()?.len()))?;
@@ -444,21 +434,31 @@ fn remove(image: &Image, reason: Reason) -> Result<()> {
     if Mounts::read()?.images.get(&image.volume) == Some(&image.copy) {
         unmount(&image.volume)?;
     }
-    if image.has_snapshots {
+    if image.is_in_container {
         Container::at(&image.stem()).close()?;
     }
     unless_missing(fs::remove_file(unused_marker(image)))?;
     deletion.remove_file()?;
+    history::remove(image)?;
     records::remove(image)
 }
 
 /// Maintains an image that is in service: `fstrim` gives its free blocks back to the host, and they are reserved again.
 pub(super) fn keep(image: &Image) -> Result<()> {
     unless_missing(fs::remove_file(unused_marker(image)))?;
-    if !image.is_staged && fs::metadata(image.path())?.blocks() * 512 < image.bytes {
-        allocate(image)?;
+    if image.is_staged {
+        return Ok(());
     }
-    Ok(())
+    let wanted = match image.is_in_container && image.used.is_some() {
+        true => Container::at(&image.stem()).reservation(image)?,
+        false => image.bytes,
+    };
+    let allocated = fs::metadata(image.path())?.blocks() * 512;
+    if allocated >= wanted {
+        return Ok(());
+    }
+    let file = OpenOptions::new().write(true).open(image.path())?;
+    reserve(&file, wanted.min(allocated + Space::read()?.spare()))
 }
 
 /// Unmounts an image that is out of service, and keeps it.

@@ -12,7 +12,7 @@ use nix::fcntl::{AT_FDCWD, PosixFadviseAdvice, RenameFlags, posix_fadvise, renam
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
 
-use super::container::ORIGINAL_EXISTS;
+use super::disk::ORIGINAL_EXISTS;
 use super::sparse::Map;
 use super::volume::{self, Image};
 use super::{disk, stream, system};
@@ -27,7 +27,7 @@ pub(super) fn image(image: &Image, input: impl BufRead) -> Result<()> {
             bytes: map.size,
             ..image.clone()
         };
-        disk::create_blank(&image, disk::initial_reservation(&image, map.bytes())?)
+        disk::create_blank(&image, map.bytes())
     };
     let ((map, file), digest) = stream::receive(input, |it| Map::extract(it, create))?;
     let drop_cache = || posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
@@ -46,7 +46,6 @@ pub(super) fn image(image: &Image, input: impl BufRead) -> Result<()> {
 pub(super) fn files_as_image(image: &Image, input: impl BufRead) -> Result<()> {
     // The size follows from the blocks in use, and each may be a file of its own.
     disk::create(image, 4096)?;
-    let file = disk::ext4_file(image)?;
     // No pod sees this mount, and it ends with this process.
     unshare(CloneFlags::CLONE_NEWNS)?;
     nix::mount::mount(
@@ -57,7 +56,7 @@ pub(super) fn files_as_image(image: &Image, input: impl BufRead) -> Result<()> {
         None::<&str>,
     )?;
     let target = format!("{}/import", volume::ROOT);
-    disk::mount(&file, &target)?;
+    disk::mount(&image.path(), &target)?;
     extract(&format!("{target}/data"), input)?;
     Ok(nix::mount::umount(&*target)?)
 }

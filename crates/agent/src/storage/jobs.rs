@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::snapshot::{Capture, Receive};
 use super::stream::write_result;
 use super::volume::{Image, Location, Store};
-use super::{container, disk, export, import, pause, receive, server, system};
+use super::{disk, export, import, pause, receive, server, system};
 
 const STANDBY: &str = "-";
 
@@ -24,22 +24,6 @@ pub enum Job {
     List,
     /// Send some volumes as they are at one instant.
     Capture(Capture),
-    /// Send the rest of a snapshot's full stream.
-    Resume {
-        /// The volume.
-        location: Location,
-        /// The snapshot's name.
-        snapshot: String,
-        /// The bytes that have arrived before.
-        skip: u64,
-    },
-    /// Report a volume's approximate size, then send its data as a tar archive.
-    Export {
-        /// The volume.
-        location: Location,
-        /// Whether its pods are stopped, so that no local copy is needed.
-        is_stopped: bool,
-    },
     /// On a master: a capture by a worker's controller, or else its inventory.
     Fetch {
         /// What to capture.
@@ -66,8 +50,6 @@ pub enum Job {
         current: Option<u64>,
         /// If a static volume's files become an image: its size.
         convert: Option<u64>,
-        /// Whether an image gets snapshots, if this worker supports them.
-        wants_snapshots: bool,
     },
     /// Delete this image of a volume.
     DeleteCopy(Location, Reason),
@@ -113,16 +95,7 @@ pub(crate) fn run(job: &str) -> Result<()> {
     };
     let result = match serde_json::from_str(&job)? {
         Job::List => return write_result(output, disk::inventory()),
-        Job::Export {
-            location,
-            is_stopped,
-        } => return export::archive(location, is_stopped, output),
         Job::Capture(capture) => return export::capture(&capture, output),
-        Job::Resume {
-            location,
-            snapshot,
-            skip,
-        } => return export::resume(&location, &snapshot, skip, output),
         Job::Fetch {
             capture,
             worker,
@@ -136,14 +109,7 @@ pub(crate) fn run(job: &str) -> Result<()> {
             location,
             current,
             convert,
-            wants_snapshots,
-        } => import(
-            location,
-            current,
-            convert,
-            wants_snapshots,
-            BufReader::new(io::stdin()),
-        ),
+        } => import(location, current, convert, BufReader::new(io::stdin())),
         Job::DeleteCopy(Location { volume, store }, reason) => disk::delete(reason, |it| {
             it.volume == volume && Store::Image(it.copy) == store
         }),
@@ -158,14 +124,13 @@ fn import(
     Location { volume, store }: Location,
     current: Option<u64>,
     convert: Option<u64>,
-    wants_snapshots: bool,
     input: impl BufRead,
 ) -> Result<()> {
     let copy = match store {
         Store::Image(copy) => copy,
         Store::Directory(number) => return import::directory(number, input),
     };
-    disk::delete(container::ORIGINAL_EXISTS, |it| {
+    disk::delete(disk::ORIGINAL_EXISTS, |it| {
         it.volume == volume && it.is_staged && Some(it.copy) != current
     })?;
     let image = Image {
@@ -173,7 +138,6 @@ fn import(
         copy,
         bytes: convert.unwrap_or_default(),
         is_staged: true,
-        has_snapshots: wants_snapshots && container::is_supported(),
         ..Image::default()
     };
     let result = match convert {

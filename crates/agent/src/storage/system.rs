@@ -4,11 +4,13 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
+use nix::mount::MsFlags;
 
 use crate::host::run::{self, SYSTEM_PATH};
 
@@ -82,16 +84,11 @@ fn piped<T>(
     value
 }
 
-/// Mounts a file through a loop device, which goes with the last mount.
-pub(super) fn mount(file: &str, target: &str, kind: &str, options: &str) -> Result<()> {
+pub(super) fn mount(device: &Path, target: &str, kind: &str, options: &str) -> Result<()> {
     create_directory(target)?;
-    let options = format!("loop,nodev,{options}");
-    run(&["mount", "-t", kind, "-o", &options, file, target])?;
-    if let Some(device) = device(file)? {
-        // It avoids a second page cache, where the file's file system supports it.
-        let _ = run(&["losetup", "--direct-io=on", &device]);
-    }
-    Ok(())
+    let flags = MsFlags::MS_NODEV;
+    nix::mount::mount(Some(device), target, Some(kind), flags, Some(options))
+        .with_context(|| format!("cannot mount {target}: see `dmesg`"))
 }
 
 /// A file's loop device.

@@ -52,8 +52,8 @@ pub const RESTORED: &str = "storage.gatehouse/restored";
 pub const RESTORED_FROM: &str = "storage.gatehouse/restored-from";
 /// The annotation that is `false` for a volume without backups. It comes from the StorageClass's parameter `backup`.
 pub const BACKUP: &str = "storage.gatehouse/backup";
-/// The annotation that is `true` for a volume with snapshots. Its worker maintains it.
-pub const SNAPSHOTS: &str = "storage.gatehouse/snapshots";
+/// The annotation that says why a volume's conversion has failed. No plan then tries again.
+pub const CONVERSION_ERROR: &str = "storage.gatehouse/conversion-error";
 /// The name and the UID in the `claimRef` of a retained volume whose claim is not known.
 pub const UNKNOWN_CLAIM: &str = "unknown";
 pub(super) const FINALIZER: &str = "storage.gatehouse/data";
@@ -104,9 +104,7 @@ pub struct Inventory {
     pub in_use: BTreeSet<String>,
     /// The volumes of each pod that has more than one.
     pub used_together: BTreeSet<BTreeSet<String>>,
-    /// Whether it has Btrfs and its tools, which volumes with snapshots need.
-    pub has_btrfs: bool,
-    /// Whether its disk is so full that volumes may get no snapshots, or lose them during a transfer.
+    /// Whether its disk is so full that volumes may get no snapshots.
     pub is_crowded: bool,
 }
 
@@ -129,8 +127,9 @@ pub struct Image {
     /// The percentage of its inodes that are in use, if it is mounted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inodes_percent: Option<u8>,
-    /// Whether it lies in a Btrfs container.
-    pub has_snapshots: bool,
+    /// Whether it lies in a Btrfs container of 0.3.0, and so has to be converted.
+    #[serde(rename = "has_snapshots")]
+    pub is_in_container: bool,
     /// Whether it is mounted, but takes no writes after an error.
     pub is_read_only: bool,
     /// The claim that it has last served, if its worker has recorded one.
@@ -159,7 +158,7 @@ pub struct ClaimRecord {
 impl Image {
     /// Its file on the worker's disk.
     pub(super) fn path(&self) -> String {
-        let extension = match (self.has_snapshots, self.is_staged) {
+        let extension = match (self.is_in_container, self.is_staged) {
             (false, false) => "img",
             (false, true) => "staged",
             (true, false) => "btrfs",
@@ -182,7 +181,7 @@ impl Image {
             volume: volume.to_owned(),
             copy: copy.parse().ok()?,
             is_staged: extension.ends_with("staged"),
-            has_snapshots: extension.starts_with("btrfs"),
+            is_in_container: extension.starts_with("btrfs"),
             ..Self::default()
         };
         image.path().ends_with(name).then_some(image)
@@ -353,10 +352,10 @@ impl Volume {
         self.annotation(BACKUP) != Some("false")
     }
 
-    /// Whether it has snapshots, as its worker last reported.
+    /// Whether it has snapshots, which a static volume lacks.
     #[must_use]
     pub fn has_snapshots(&self) -> bool {
-        self.annotation(SNAPSHOTS) == Some("true")
+        self.copy().is_some()
     }
 
     /// Whether a restore was interrupted that may have replaced other volumes of its pod. Only a restore may release it.
@@ -435,10 +434,10 @@ impl Inventory {
         })
     }
 
-    /// Whether the image at a location has snapshots.
+    /// Whether the image at a location has to be converted.
     #[must_use]
-    pub fn has_snapshots(&self, at: &Location) -> bool {
-        self.image(at).is_some_and(|it| it.has_snapshots)
+    pub fn is_in_container(&self, at: &Location) -> bool {
+        self.image(at).is_some_and(|it| it.is_in_container)
     }
 
     /// Whether the image at a location is mounted, and takes no writes.

@@ -135,7 +135,7 @@ pub(super) fn plan(plan: &ServicePlan, plans: &PlansFile, features: ReleaseFeatu
         "type": "boolean",
     });
     update["convert_volume"] = json!({
-        "description": "A claim, as NAMESPACE/NAME, whose volume gets snapshots; its pods are down while it is copied",
+        "description": "A claim, as NAMESPACE/NAME, whose volume is converted to a plain image; its pods restart",
         "type": "string",
     });
     let bind = json!({

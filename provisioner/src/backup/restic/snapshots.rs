@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use agent::storage::snapshot::StreamFormat;
 use anyhow::{Context as _, Result, ensure};
 use deletion::Deletion;
 use serde::Deserialize;
@@ -14,9 +15,6 @@ use super::{NO_REPOSITORY, Restic, output, summary};
 use crate::backup::store::{DataPart, SnapshotStore, Stored, snapshots_name};
 use crate::host::remote::Pipe;
 
-/// The one file of a snapshot: a tar archive, or a stream of `btrfs send`.
-const ARCHIVE: &str = "/volume.tar";
-const STREAM: &str = "/volume.btrfs";
 /// `restic prune` reports the number of snapshots in its fourth line, and writes fifteen before it deletes anything.
 const MAX_LINES_BEFORE_COUNT: usize = 8;
 /// The IDs on one command line. They take 1.1 MiB of the 2 MiB that Linux usually allows.
@@ -107,18 +105,18 @@ impl SnapshotStore for Restic {
     fn write(
         &self,
         tag: &str,
-        is_stream: bool,
+        format: Option<StreamFormat>,
         produce: &mut dyn FnMut(&mut dyn Write) -> Result<()>,
     ) -> Result<Stored> {
-        let mut pipe = self.start(&[
-            "backup",
-            "--json",
-            "--force",
-            "--stdin",
-            "--stdin-filename",
-            file(is_stream),
-            &format!("--tag={tag}"),
-        ])?;
+        let tag = format!("--tag={tag}");
+        let mut line = vec!["backup", "--json", "--force", "--stdin", &tag];
+        line.extend(["--stdin-filename", file(format)]);
+        if format == Some(StreamFormat::Diff) {
+            // The worker has compressed it, and the caller reads it back.
+            line.extend(["--compression=off", "--no-extra-verify"]);
+        }
+        let mut pipe = self.start(&line)?;
+        pipe.allow(Pipe::allowance_for(self.quota));
         let result = produce(&mut pipe).and_then(|()| summary(&output(&mut pipe)?));
         pipe.finish(result)
     }
@@ -126,10 +124,11 @@ impl SnapshotStore for Restic {
     fn read(
         &self,
         snapshot: &str,
-        is_stream: bool,
+        format: Option<StreamFormat>,
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
     ) -> Result<()> {
-        let mut pipe = self.start(&["dump", "--no-lock", "--", snapshot, file(is_stream)])?;
+        let mut pipe = self.start(&["dump", "--no-lock", "--", snapshot, file(format)])?;
+        pipe.allow(Pipe::allowance_for(self.quota));
         consume(&mut pipe)?;
         let result = output(&mut pipe).map(drop);
         pipe.finish(result)
@@ -193,8 +192,13 @@ fn check_count(report: impl BufRead, expected: usize) -> Result<()> {
     Ok(())
 }
 
-fn file(is_stream: bool) -> &'static str {
-    if is_stream { STREAM } else { ARCHIVE }
+/// The one file of a snapshot.
+fn file(format: Option<StreamFormat>) -> &'static str {
+    match format {
+        None => "/volume.tar",
+        Some(StreamFormat::Btrfs) => "/volume.btrfs",
+        Some(StreamFormat::Diff) => "/volume.diff.zst",
+    }
 }
 
 /// The commands that together name these snapshots. The IDs are whole, because restic searches all snapshots for each prefix.

@@ -1,7 +1,7 @@
 //! A volume's old copy stays until the new one is verified, recorded and mounted.
 
 use agent::protocol::Answer;
-use agent::storage::stream::write_result;
+use agent::storage::stream::{self, write_result};
 use agent::storage::volume::{COPY, HELD, Image, Inventory, Volume};
 use serde::Serialize;
 use serde_json::json;
@@ -25,6 +25,17 @@ fn result(value: impl Serialize) -> Answer {
     ended(0, &String::from_utf8(output).unwrap())
 }
 
+/// A response without frames.
+fn captured(call: &str) -> Answer {
+    let snapshot =
+        json!({"name": "move.1.0", "size": 1 << 30, "is_incremental": false, "format": "diff"});
+    let mut output = Vec::new();
+    let header = json!([{"snapshot": snapshot, "is_draft": call.contains("draft")}]);
+    write_result(&mut output, Ok(header)).unwrap();
+    stream::send(&mut output, None, |_| Ok(())).unwrap();
+    ended(0, &String::from_utf8(output).unwrap())
+}
+
 /// The volume is in use at the first look, and its copy is mounted at the second.
 fn hosts() -> Recording {
     drain().scripted(|call, count| {
@@ -42,9 +53,12 @@ fn hosts() -> Recording {
                 ..Inventory::default()
             }));
         }
-        if call.contains("export") {
-            Some(result(0))
-        } else if call.contains("import") || call.contains("delete-copy") {
+        if call.contains("capture") {
+            Some(captured(call))
+        } else if call.contains("progress")
+            || call.contains("receive")
+            || call.contains("delete-copy")
+        {
             Some(result(()))
         } else if call.contains("list /api/v1/persistentvolumes") {
             Some(ended(0, &json!({"items": [volume().object]}).to_string()))
@@ -66,8 +80,9 @@ fn no_fault_in_a_move_loses_the_only_copy_or_leaves_the_volume_stopped() {
     let [source, target] =
         ["w2", "w1"].map(|host| format!("{host}: /proc/self/exe storage \"list\""));
     for run in hosts().with_each_fault(step("w2", action)) {
-        run.assert_order(&[&hold, &source, "export", "import", COPY, &target]);
-        run.assert_after("export", &source, 2);
+        run.assert_order(&["draft", &hold, "exact", COPY, &target]);
+        run.assert_after(COPY, "receive", 2);
+        run.assert_after("exact", &source, 2);
         run.assert_after("delete-copy", &target, 2);
         assert!(run.fault.is_some() || run.did("delete-copy"));
         assert!(

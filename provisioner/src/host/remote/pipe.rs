@@ -40,6 +40,12 @@ impl Pipe {
         Duration::from_secs(BASE_SECONDS + bytes / MIN_BYTES_PER_SECOND)
     }
 
+    /// The bytes whose time is allowed for comparing, compressing or expanding an image of this size, which may send very few.
+    pub(crate) fn allowance_for(image_bytes: u64) -> u64 {
+        // A tenant can claim any size.
+        image_bytes.min(1 << 40) / 16
+    }
+
     pub(crate) fn start(command: Command, cancel: &CancelToken) -> Result<Self> {
         Self::spawn(ssh::piped(command), cancel)
     }

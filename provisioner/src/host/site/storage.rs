@@ -70,8 +70,15 @@ impl Site<'_> {
         consume: impl FnOnce(H, &mut dyn BufRead) -> Result<T>,
     ) -> Result<T> {
         let mut input = BufReader::new(self.start_job(host, job)?);
-        if let Job::Resume { skip, .. } = job {
-            input.get_ref().allow(*skip);
+        if let Job::Capture(capture)
+        | Job::Fetch {
+            capture: Some(capture),
+            ..
+        } = job
+        {
+            input
+                .get_ref()
+                .allow(Pipe::allowance_for(capture.capacity()));
         }
         let header = wait::reporting(self.environment, host, "a snapshot of the volume", || {
             stream::read_result(&mut input)
@@ -89,7 +96,7 @@ impl Site<'_> {
     ) -> Result<()> {
         let mut pipe = self.start_job(host, job)?;
         if let Job::Receive(request) = job {
-            pipe.allow(request.resume_at.unwrap_or_default());
+            pipe.allow(Pipe::allowance_for(request.snapshot.size));
         }
         let sent = produce(&mut pipe);
         pipe.close_input();

@@ -332,6 +332,8 @@ pub(crate) enum NodeChange {
 pub(crate) enum VolumeChange {
     /// Their pods are evicted, and they are copied from the host to another worker.
     Move(Vec<Transfer>),
+    /// They are copied out of their Btrfs containers, and their pods restart.
+    Convert(Vec<Transfer>),
     /// The host is down. They are copied from it where that is possible, and otherwise restored. With the host, if it may be asked
     /// for its data once more.
     Rescue(Vec<Transfer>, Option<Box<config::cluster::Host>>),

@@ -56,7 +56,7 @@ fn feature_if(is_used: bool) -> Need {
 }
 
 /// `docs/operator/clusters/hosts.md` lists them too.
-pub(crate) const PACKAGES: [Package; 9] = [
+pub(crate) const PACKAGES: [Package; 8] = [
     Package {
         name: "iproute2",
         program: Some("ip"),
@@ -99,13 +99,6 @@ pub(crate) const PACKAGES: [Package; 9] = [
         purpose: "volumes",
         is_in_user_data: true,
         need: |_, roles| roles.to_install("storage"),
-    },
-    Package {
-        name: "btrfs-progs",
-        program: Some("mkfs.btrfs"),
-        purpose: "volumes with backups",
-        is_in_user_data: true,
-        need: |_, roles| feature_if(roles.has("storage")),
     },
     Package {
         name: "socat",

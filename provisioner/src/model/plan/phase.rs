@@ -23,6 +23,7 @@ pub(crate) enum Phase {
     Resize,
     HostRemoval,
     Cleanup,
+    Volumes,
     /// The platform's hosts get their tools and certificates.
     Setup,
     /// The store of the platform's route registry is restored or migrated.
@@ -60,6 +61,7 @@ impl Phase {
         Self::Resize,
         Self::HostRemoval,
         Self::Cleanup,
+        Self::Volumes,
     ];
 
     /// The phase's index in [`Phase::OF_CLUSTER`].
@@ -86,6 +88,7 @@ impl Phase {
             Self::Resize => "resize",
             Self::HostRemoval => "host removal",
             Self::Cleanup => "cleanup",
+            Self::Volumes => "volumes",
             Self::Setup => "setup",
             Self::Store => "store",
             Self::Routers => "routers",
@@ -125,6 +128,9 @@ impl Phase {
             }
             Self::Cleanup => {
                 "delete removed hosts from the node guards, the route registry and the host list"
+            }
+            Self::Volumes => {
+                "convert the volumes that are in Btrfs containers, one pod's at a time"
             }
             Self::Setup
             | Self::Store
@@ -184,6 +190,7 @@ impl Phase {
             | Self::Pki
             | Self::Resize
             | Self::HostRemoval
+            | Self::Volumes
             | Self::Store
             | Self::Secrets
             | Self::Clusters
@@ -201,6 +208,7 @@ impl Phase {
                 | Self::Resize
                 | Self::HostRemoval
                 | Self::Cleanup
+                | Self::Volumes
         )
     }
 

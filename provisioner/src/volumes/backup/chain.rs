@@ -1,13 +1,14 @@
 //! Which earlier snapshot a volume's next backup builds on. Pure.
 //!
 //! A chain is a full stream, then anchors, then the links since the last anchor. An anchor has all changes since the anchor before
-//! it, so the links in between can expire. A worker keeps two snapshots for a chain: its last anchor and its last link.
+//! it, so the links in between can expire. A worker remembers two snapshots for a chain: its last anchor and its last link. A backup
+//! that has needed drafts adds several links of one kind.
 
 use crate::volumes::model::catalog::Link;
 
 /// Every so many backups, one is an anchor.
 pub(super) const ANCHOR_EVERY: usize = 24;
-/// The most streams that a restore needs.
+/// The most streams that a restore needs, besides the drafts of two backups.
 const MAX_LINKS: usize = 100;
 /// Increments of up to this size are never worth replacing.
 const MIN_BUDGET: u64 = 64 << 20;

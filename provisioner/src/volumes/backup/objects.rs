@@ -119,7 +119,7 @@ impl<'a> CapturedObjects<'a> {
         };
         let had_leftovers = std::mem::replace(&mut repository.has_leftovers, true);
         let mut hasher = blake3::Hasher::new();
-        let stored = repository.store.write("etcd", false, &mut |output| {
+        let stored = repository.store.write("etcd", None, &mut |output| {
             (snapshot.send)(&mut Meter {
                 output,
                 hasher: &mut hasher,

@@ -84,23 +84,11 @@ impl<'a> Pass<'a> {
             };
             Vec::from_iter(sources.iter().filter_map(entry))
         };
-        let has_snapshots = |source: &Source, repository: &Repository| match inventories
-            .get(&source.node)
-            .filter(|it| it.has(&source.location))
-        {
-            Some(inventory) => inventory.has_snapshots(&source.location),
-            None => {
-                repository
-                    .previous(source)
-                    .is_none_or(|it| !it.links.is_empty())
-                    && !source.is_static()
-            }
-        };
         let mut frequent = BTreeSet::new();
         for group in sources::groups(sources, &inventories, |it| repository.previous(it)) {
             if self.skipped_workers.contains(&group[0].node) {
                 continue;
-            } else if group.iter().all(|it| has_snapshots(it, repository)) {
+            } else if !group.iter().any(Source::is_static) {
                 frequent.extend(group.iter().map(|it| it.location.volume.clone()));
             } else if self.is_only_snapshots {
                 continue;
@@ -236,7 +224,12 @@ impl<'a> Pass<'a> {
                         return Ok(entries);
                     }
                     // A full backup needs none of the earlier ones.
-                    Ok(()) if entries.iter().any(|entry| entry.links.len() > 1) => {
+                    Ok(())
+                        if !entries
+                            .iter()
+                            .flat_map(Entry::snapshots)
+                            .all(|id| self.reader.is_new(id)) =>
+                    {
                         depth = Depth::Full
                     }
                     Ok(()) => return Err(VolumeFailure::over(self.limit)),
@@ -265,16 +258,10 @@ impl<'a> Pass<'a> {
 
     fn verify(&self, entries: &[Entry], repository: &mut Repository) -> Result<()> {
         for entry in entries {
-            let parts = entry.parts();
             // The earlier links were verified when they were new, and the regular checks read them again.
-            let first = if self.verifies_chains {
-                0
-            } else {
-                parts.len() - 1
-            };
-            parts[first..]
-                .iter()
-                .try_for_each(|part| repository.verify_part(entry, *part))?;
+            let parts = entry.parts().into_iter();
+            let mut due = parts.filter(|(id, _)| self.verifies_chains || self.reader.is_new(id));
+            due.try_for_each(|part| repository.verify_part(entry, part))?;
         }
         Ok(())
     }

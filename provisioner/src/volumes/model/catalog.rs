@@ -5,6 +5,7 @@ mod claim_definition;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use agent::storage::snapshot::StreamFormat;
 use agent::storage::volume::{Location, Store, Volume, image_size};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -56,7 +57,7 @@ pub(crate) struct Entry {
     pub bytes: u64,
     /// The BLAKE3 of the snapshot's file.
     pub digest: String,
-    /// The streams of `btrfs send` that make the volume, the full one first. The last is `snapshot`. Empty for a tar archive.
+    /// The streams that make the volume, the full one first. The last is `snapshot`. Empty for a tar archive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<Link>,
     /// The same for the volumes that were captured at one instant, because pods share them.
@@ -74,10 +75,13 @@ pub(crate) struct Link {
     pub snapshot: String,
     /// The BLAKE3 of the stream.
     pub digest: String,
-    /// The Btrfs snapshot that it creates.
+    /// The worker's snapshot that it creates.
     pub name: String,
-    /// The stream's length.
+    /// What the stream expands to.
     pub bytes: u64,
+    /// The same for all links of a chain.
+    #[serde(default, skip_serializing_if = "is_btrfs")]
+    pub format: StreamFormat,
     /// Whether it follows the anchor before it, so that the links between the two can expire. A full stream is an anchor.
     pub is_anchor: bool,
 }
@@ -109,8 +113,8 @@ pub(crate) trait Content {
     fn generation(&self) -> u32;
     /// Their IDs, with their digests.
     fn parts(&self) -> Vec<(&str, &str)>;
-    /// Whether they are streams of `btrfs send`, and not tar archives.
-    fn is_stream(&self) -> bool;
+    /// `None` if they are tar archives.
+    fn format(&self) -> Option<StreamFormat>;
 }
 
 impl Content for Objects {
@@ -122,8 +126,8 @@ impl Content for Objects {
         vec![(&self.snapshot, &self.digest)]
     }
 
-    fn is_stream(&self) -> bool {
-        false
+    fn format(&self) -> Option<StreamFormat> {
+        None
     }
 }
 
@@ -136,8 +140,8 @@ impl Content for Entry {
         Entry::parts(self)
     }
 
-    fn is_stream(&self) -> bool {
-        !self.links.is_empty()
+    fn format(&self) -> Option<StreamFormat> {
+        Some(self.links.first()?.format)
     }
 }
 
@@ -280,6 +284,10 @@ impl Source {
             false => self.capacity,
         }
     }
+}
+
+fn is_btrfs(format: &StreamFormat) -> bool {
+    *format == StreamFormat::Btrfs
 }
 
 /// Converts a time of RFC 3339 to seconds since 1970.

@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 
 use super::catalog::{Entry, Source, VolumeBackup};
 use crate::model::kube::Pod;
-use crate::model::plan::{ClusterPart, Seen, View, packages};
+use crate::model::plan::{ClusterPart, Seen, View};
 use crate::model::state::ClusterState;
 use crate::model::target::Target;
 
@@ -93,16 +93,9 @@ impl Transfer {
         }
     }
 
-    /// Whether only a worker with Btrfs can take it.
-    fn needs_btrfs(&self) -> bool {
-        matches!(&self.from, Origin::Backup(_, entry) if !entry.links.is_empty())
-    }
-
-    /// The room that it needs on a worker. Beside the copy that it replaces, a container needs only that of its data.
+    /// The room that it needs on a worker. Beside the copy that it replaces, an image needs only that of its data.
     fn size_on(&self, inventory: &Inventory) -> u64 {
-        let is_thin = inventory.has_btrfs
-            && self.volume.is_backed_up()
-            && inventory.image(&self.volume.location).is_some();
+        let is_thin = inventory.image(&self.volume.location).is_some();
         self.used()
             .filter(|_| is_thin)
             .map_or(self.size(), |it| it.min(self.size()))
@@ -153,11 +146,9 @@ impl Placement {
                 .iter()
                 .map(|it| format!("{} ({})", it.volume.claim(), HumanBytes(it.size()))),
         );
-        let needs_btrfs = self.without_room.iter().any(Transfer::needs_btrfs);
-        let kind = if needs_btrfs { " with Btrfs" } else { "" };
         (!listed.is_empty()).then(|| {
             format!(
-                "no ready worker{kind} has room for the volumes of {}",
+                "no ready worker has room for the volumes of {}",
                 listed.join(", ")
             )
         })
@@ -209,8 +200,7 @@ impl<'a> Placer<'a> {
                 .is_none_or(|it| it.is_up && (it.vacated || !it.cordoned))
         };
         let workers = view.workers().filter(|it| takes_pods(&it.host.name));
-        let with_inventory =
-            |it: &Seen<'_>| Some((it.host.name.clone(), expected_inventory(view, it)?));
+        let with_inventory = |it: &Seen<'_>| Some((it.host.name.clone(), it.inventory()?));
         Self {
             workers: workers.filter_map(with_inventory).collect(),
             claims: volumes(view)
@@ -284,7 +274,6 @@ impl<'a> Placer<'a> {
         let fits = |(name, it): &(&String, &Inventory)| {
             required.is_none_or(|it| it == *name)
                 && room_for(it, group) >= needed(it, group)
-                && (it.has_btrfs || !group.iter().any(Transfer::needs_btrfs))
                 && it.images.len() + group.len() <= MAX_PER_WORKER
         };
         // Replicas often must not share a worker.
@@ -298,7 +287,6 @@ impl<'a> Placer<'a> {
             (
                 group[0].volume.node == **name,
                 self.unsuited(name, group).next().is_none(),
-                it.has_btrfs,
                 // An interrupted transfer resumes.
                 staged(it, group).next().is_some(),
                 Reverse(replicas(name)),
@@ -308,7 +296,8 @@ impl<'a> Placer<'a> {
         best.map(|it| it.0.clone())
     }
 
-    fn users(&self, group: &[Transfer]) -> impl Iterator<Item = &'a Pod> + use<'a> {
+    /// The pods that use a group's volumes.
+    pub(crate) fn users(&self, group: &[Transfer]) -> impl Iterator<Item = &'a Pod> + use<'a> {
         let claims = BTreeSet::from_iter(group.iter().map(|it| it.volume.claim()));
         self.pods
             .iter()
@@ -342,7 +331,8 @@ impl<'a> Placer<'a> {
         users.flat_map(Pod::full_claims).collect()
     }
 
-    fn group(&self, transfers: Vec<Transfer>) -> Vec<Vec<Transfer>> {
+    /// The transfers that must go together, because their volumes share a pod.
+    pub(crate) fn group(&self, transfers: Vec<Transfer>) -> Vec<Vec<Transfer>> {
         let mut groups: Vec<Vec<Transfer>> = Vec::new();
         for transfer in transfers {
             let (volume, companions) =
@@ -366,16 +356,6 @@ impl<'a> Placer<'a> {
         }
         groups
     }
-}
-
-/// A worker's inventory. One that joins in this plan has the packages that the plan installs.
-pub(crate) fn expected_inventory(view: &View<'_>, seen: &Seen<'_>) -> Option<Inventory> {
-    let mut inventory = seen.inventory()?;
-    let joins = view.cluster.node(&seen.host.name).is_none();
-    let installation = packages::installation(view, seen).filter(|_| joins);
-    let mut packages = installation.into_iter().flat_map(|it| it.packages);
-    inventory.has_btrfs |= packages.any(|it| it.name == "btrfs-progs");
-    Some(inventory)
 }
 
 fn total(group: &[Transfer]) -> u64 {

@@ -1,4 +1,4 @@
-//! Moves one claim's volume, or converts it so that it has snapshots.
+//! Moves one claim's volume, or converts it to a plain image.
 
 use super::claims::available;
 use super::recovery::{no_room, view};
@@ -16,7 +16,7 @@ pub enum VolumeTarget<'a> {
     Worker(&'a str),
     /// To the other worker that suits it best.
     Elsewhere,
-    /// Into a new copy with snapshots, on its own worker.
+    /// From a Btrfs container or a static directory into a plain image, on its own worker.
     Converted,
 }
 
@@ -56,16 +56,7 @@ pub fn move_volume(
         VolumeTarget::Elsewhere => placer.without(node),
         VolumeTarget::Converted => {
             let inventory = site.inventory(node)?;
-            if !volume.is_backed_up() {
-                return Err(Error::Invalid(format!(
-                    "{claim} has a class without backups, so it needs no snapshots"
-                )));
-            } else if !inventory.has_btrfs {
-                return Err(Error::Invalid(format!(
-                    "{node} cannot hold volumes with snapshots: its operator must install btrfs-progs"
-                )));
-            }
-            volumes.retain(|it| it.is_backed_up() && !inventory.has_snapshots(&it.location));
+            volumes.retain(|it| !it.has_snapshots() || inventory.is_in_container(&it.location));
             placer.only(node)
         }
     };

@@ -253,9 +253,7 @@ pub(crate) fn restore(
 }
 
 pub(crate) fn no_room(shortage: &str) -> Error {
-    Error::Invalid(format!(
-        "{shortage}: add a worker with btrfs-progs, or free some space"
-    ))
+    Error::Invalid(format!("{shortage}: add a worker, or free some space"))
 }
 
 fn is_worker(site: &Site<'_>, name: &str) -> bool {

@@ -202,7 +202,6 @@ impl Bench<'_> {
             Ok(self.person.in_pod(pod, &script)?.parse()?)
         };
         for clients in [1, 16] {
-            // Each of its rounds starts on a new snapshot, when every first write to a block is copied.
             self.compare(
                 &format!("pgbench, {clients} clients, transactions/s: volume, directory"),
                 ROUNDS,

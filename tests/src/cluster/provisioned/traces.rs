@@ -40,7 +40,7 @@ impl Site {
         };
         let host = self.host(host);
         // A reset keeps the packages that a cluster has installed.
-        host.install(&["btrfs-progs", "nftables"])?;
+        host.install(&["nftables"])?;
         // Its route comes a second or two after the link is up, with the end of duplicate address detection.
         wait::until_true("the host's link-local address", || {
             let routes = host.succeed(&["ip", "-6", "route", "show", "table", "local"]);

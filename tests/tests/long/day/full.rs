@@ -48,8 +48,10 @@ const CLIENTS: &[Client] = &[
     Client::new("grpc-call", ACME, OFFICE, web::grpc_call),
     Client::new("kubectl-watch", ACME, OFFICE, owners::watch),
     Client::new("kubectl-exec", GLOBEX, OFFICE, owners::exec),
-    Client::new("postgres", GLOBEX, OFFICE, owners::write_rows),
 ];
+
+/// This session ends when the database's pod restarts, as it does when its volume is converted. The upgrade checks its own rows.
+const WRITER: &[Client] = &[Client::new("postgres", GLOBEX, OFFICE, owners::write_rows)];
 
 /// These streams end when the ingress pods are replaced, as they are for new client CAs.
 const STREAMS: &[Client] = &[
@@ -75,7 +77,7 @@ const OVERSEAS: Shape = Shape::new(10_000, Duration::from_millis(200));
 fn no_visitor_loses_a_request() {
     let mut day = start().unwrap();
     let mut checks = Checks::default();
-    let everyone = [CLIENTS, STREAMS, SESSIONS].concat();
+    let everyone = [CLIENTS, WRITER, STREAMS, SESSIONS].concat();
     day.run(&mut checks, &everyone, &[release::PLATFORM_UPGRADE]);
     day.run(
         &mut checks,
@@ -83,7 +85,7 @@ fn no_visitor_loses_a_request() {
         &[release::FLEET_UPGRADE, release::CLIENT_UPGRADE],
     );
     day.run(&mut checks, &everyone, OPERATIONS);
-    day.run(&mut checks, &[CLIENTS, SESSIONS].concat(), ROTATION);
+    day.run(&mut checks, &[CLIENTS, WRITER, SESSIONS].concat(), ROTATION);
     day.platform.run_on_cluster("globex", &["verify"]).unwrap();
 }
 

@@ -76,7 +76,12 @@ fn upgrade_platform(day: &mut Day) -> Result<()> {
 
 fn upgrade_fleet(day: &mut Day) -> Result<()> {
     let before = ingress_pods(day)?;
+    ensure!(
+        count_containers(day)? > 0,
+        "no volume is in a Btrfs container"
+    );
     day.database.writing(|| day.platform.upgrade_fleet())?;
+    ensure!(count_containers(day)? == 0, "a volume was not converted");
     let after = ingress_pods(day)?;
     ensure!(
         after == before,
@@ -93,6 +98,13 @@ fn upgrade_fleet(day: &mut Day) -> Result<()> {
         "only {upgraded} node guards run the new binary"
     );
     day.database.check("the upgrade of Gatehouse")
+}
+
+/// Counts the volumes that are stored as the last release has created them.
+fn count_containers(day: &Day) -> Result<usize> {
+    const FIND: &str = "find /var/lib -maxdepth 3 -type f -name '*.btrfs'";
+    let count = |host: &RealHost| Ok(host.succeed(&["sh", "-c", FIND])?.lines().count());
+    day.platform.site.hosts.iter().map(count).sum()
 }
 
 /// Returns the names of each cluster's ingress pods.

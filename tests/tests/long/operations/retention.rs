@@ -1,4 +1,4 @@
-//! Images outlive their objects, and a claim with backups is bound only where they can be taken.
+//! Images outlive their objects, and a claim with backups is bound only within the quota.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ pub(crate) fn retain_and_protect(cluster: &mut SharedCluster) {
     let mut checks = Checks::default();
     checks.run(|| a_bound_volume_outlives_its_object(cluster, &volume));
     checks.run(|| claims_beyond_the_quota_wait(cluster));
-    checks.run(|| a_worker_without_btrfs_gets_no_claim_with_backups(cluster));
+    cluster.kubectl("uncordon w2");
     checks.run(|| a_retained_volume_is_listed_moved_and_bound_again(cluster, &volume));
     checks.run(|| a_shutdown_unmounts_every_volume(cluster));
 
@@ -32,7 +32,7 @@ pub(crate) fn retain_and_protect(cluster: &mut SharedCluster) {
     })
     .unwrap();
     for worker in super::WORKERS {
-        let files = format!("find {STORAGE}/images {STORAGE}/claims -type f");
+        let files = format!("find {STORAGE}/images {STORAGE}/claims {STORAGE}/indexes -type f");
         assert_eq!(shell(&cluster.site, worker, &files), "");
     }
 }
@@ -86,18 +86,6 @@ fn claims_beyond_the_quota_wait(cluster: &SharedCluster) {
     set_quota("quota: 64MiB", "quota: 10GiB");
     cluster.inside("large", ":");
     cluster.kubectl("delete statefulset/large statefulset/small pvc/data-large-0 pvc/data-small-0");
-}
-
-fn a_worker_without_btrfs_gets_no_claim_with_backups(cluster: &SharedCluster) {
-    shell(&cluster.site, "w1", "mv /usr/sbin/mkfs.btrfs /root");
-    cluster.install("new", "16Mi");
-    wait_for_event(cluster, "data-new-0", "w1 lacks Btrfs");
-    assert!(cluster.kubectl("get pvc data-new-0").contains("Pending"));
-    cluster.kubectl("uncordon w2");
-    cluster.inside("new", ":");
-    shell(&cluster.site, "w1", "mv /root/mkfs.btrfs /usr/sbin");
-    assert_eq!(cluster.node_of("new"), "w2");
-    cluster.kubectl("delete statefulset/new pvc/data-new-0");
 }
 
 fn a_retained_volume_is_listed_moved_and_bound_again(cluster: &SharedCluster, volume: &str) {

@@ -96,7 +96,7 @@ pub(crate) fn fill_damage_and_move(cluster: &mut SharedCluster) {
     let mut checks = Checks::default();
     checks.run(|| it_is_filled_emptied_and_filled_again(cluster));
     checks.run(|| a_scattered_change_stores_little(cluster));
-    checks.run(|| a_full_worker_gives_up_snapshots_and_no_data(cluster));
+    checks.run(|| a_full_worker_fails_the_point_and_not_the_volume(cluster));
     checks.run(|| a_frozen_and_a_read_only_volume_recover(cluster));
     checks.run(|| an_earlier_point_is_restored_beside_the_original(cluster));
     checks.run(|| damage_deletes_nothing_and_starts_a_new_repository(cluster));
@@ -104,7 +104,7 @@ pub(crate) fn fill_damage_and_move(cluster: &mut SharedCluster) {
     checks.run(|| the_quota_spares_the_data_that_a_restore_replaced(cluster));
     checks.run(|| a_move_resumes_while_the_pod_runs(cluster));
     checks.run(|| a_class_has_no_backups(cluster));
-    checks.run(|| a_volume_without_snapshots_is_backed_up_and_converted(cluster));
+    checks.run(|| an_interrupted_conversion_loses_nothing(cluster));
     checks.run(|| a_broken_workers_data_is_moved_and_not_restored(cluster));
 }
 
@@ -242,33 +242,20 @@ fn scatter(cluster: &SharedCluster, step: u32) {
     cluster.inside("a", &script);
 }
 
-fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &SharedCluster) {
+fn a_full_worker_fails_the_point_and_not_the_volume(cluster: &SharedCluster) {
     let site = &cluster.site;
-    let allocated = || {
-        shell(site, "w1", &format!("du -sm {STORAGE}/images | cut -f1"))
-            .trim()
-            .parse::<u32>()
-            .unwrap()
-    };
-    // Half of each extent is overwritten, which frees nothing.
-    for _ in 0..2 {
-        cluster.inside("a", "for part in $(seq 0 2 3500); do dd if=/dev/urandom of=/data/fill bs=64k count=1 seek=$part conv=notrunc 2>/dev/null; done");
-        provision(site, POINT, 0);
-    }
-    let (before, sum) = (allocated(), cluster.inside("a", "md5sum /data/fill"));
-    assert!(before > 930, "{before}");
-    shell(site, "w1", &format!("fallocate -l 1400M {STORAGE}/logs"));
-    // The volume and its headroom take 819 MiB.
-    let freed = wait::until_true("the space to be freed", || allocated() <= 840);
+    let rewrite = "dd if=/dev/urandom of=/data/fill bs=1M count=200 conv=notrunc,fsync";
+    shell(site, "w1", &format!("cat /dev/zero >{STORAGE}/logs || :"));
+    cluster.inside("a", rewrite);
+    let sum = cluster.inside("a", "md5sum /data/fill");
+    let point = provision(site, POINT, 1);
+    let backup = provision(site, BACK_UP, 0);
     shell(site, "w1", &format!("rm {STORAGE}/logs"));
-    assert!(freed.is_ok(), "{} of {before} MiB are left", allocated());
-    assert_eq!(
-        cluster.inside(
-            "a",
-            "dd if=/data/fill iflag=direct bs=1M of=/dev/null; md5sum /data/fill"
-        ),
-        sum
-    );
+    assert!(point.contains("no room for a snapshot"), "{point}");
+    assert!(backup.contains("writes wait until"), "{backup}");
+    cluster.inside("a", rewrite);
+    cluster.restore("--claim default/data-a-0 --without-undo");
+    assert_eq!(cluster.inside("a", "md5sum /data/fill"), sum);
     provision(site, POINT, 0);
 }
 
@@ -330,7 +317,7 @@ fn a_move_resumes_while_the_pod_runs(cluster: &SharedCluster) {
     let mut run = site
         .start_provisioner("move", &Vec::from_iter(MOVE.split(' ')))
         .unwrap();
-    let partial = format!("find {STORAGE}/containers -maxdepth 2 -name '*.partial' -size +10M");
+    let partial = format!(r#"grep -s 'received":"move' {STORAGE}/indexes/*/progress.json"#);
     harness::wait::until("a part to arrive", Duration::from_secs(240), || {
         assert!(run.ended().is_none(), "{}", run.log());
         // It runs only in short slices, so that it cannot finish unseen.
@@ -367,36 +354,46 @@ fn a_class_has_no_backups(cluster: &SharedCluster) {
     cluster.kubectl("delete statefulset/replica pvc/data-replica-0");
 }
 
-/// Its image and its backups are those of 0.2.0.
-fn a_volume_without_snapshots_is_backed_up_and_converted(cluster: &SharedCluster) {
+/// The volume is put into a container as 0.3.0 had it, and backed up there.
+fn an_interrupted_conversion_loses_nothing(cluster: &SharedCluster) {
     let site = &cluster.site;
-    shell(site, "w1", "mv /usr/sbin/mkfs.btrfs /root");
     cluster.kubectl("cordon w2");
-    let mut set: Value = serde_json::from_str(&stateful("old", "web", "32Mi")).unwrap();
-    set["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] =
-        "gatehouse-no-backup".into();
-    cluster.apply(&set);
-    cluster.inside("old", "echo one >/data/word");
-    let volume = cluster.kubectl("get pvc data-old-0 -o=jsonpath={.spec.volumeName}");
-    cluster.kubectl(&format!("annotate pv {volume} storage.gatehouse/backup-"));
-    assert!(provision(site, "status", 0).contains("w1 needs btrfs-progs"));
-    assert!(provision(site, POINT, 0).contains("default/data-old-0 is left out"));
-    provision(site, BACK_UP, 0);
-    cluster.inside("old", "echo mistake >/data/word");
-    cluster.restore("--claim default/data-old-0");
-    assert_eq!(
-        cluster.inside("old", "cat /data/word; echo two >/data/word"),
-        "one"
-    );
-
-    shell(site, "w1", "mv /root/mkfs.btrfs /usr/sbin");
+    cluster.install("old", "128Mi");
     cluster.kubectl("uncordon w2");
-    assert!(provision(site, "status", 0).contains("volume convert"));
-    provision(site, "volume convert default/data-old-0 --yes", 0);
-    assert_eq!(cluster.inside("old", "cat /data/word"), "two");
-    assert!(provision(site, POINT, 0).contains("backed up default/data-old-0"));
-    cluster.restore("--claim default/data-old-0");
+    let fill = "dd if=/dev/urandom of=/data/fill bs=1M count=90; echo one >/data/word";
+    cluster.inside("old", fill);
+    let sum = cluster.inside("old", "md5sum /data/fill");
+    let mount = cluster.mount_point("old");
+    cluster.kubectl("delete statefulset old --cascade=foreground");
+    site.host("w1").install(&["btrfs-progs"]).unwrap();
+    let wrap = format!(
+        "systemctl stop gatehouse-storage; image=$(losetup -nO BACK-FILE $(findmnt -no SOURCE {mount})); umount {mount}
+        file=${{image%.img}}.btrfs; truncate -s 2G $file; mkfs.btrfs -q --mixed $file; mount -o loop,nodatacow $file /mnt
+        btrfs subvolume create /mnt/live; mv $image /mnt/live/volume.img; btrfs subvolume snapshot -r /mnt/live /mnt/old.1.0
+        umount /mnt; systemctl start gatehouse-storage"
+    );
+    shell(site, "w1", &wrap);
+    cluster.install("old", "128Mi");
     assert_eq!(cluster.inside("old", "cat /data/word"), "one");
+    let status = site.provisioner(&["status"]).unwrap().run().unwrap().stdout;
+    assert!(status.contains("is in a Btrfs container"), "{status}");
+    provision(site, BACK_UP, 0);
+
+    let mut run = site
+        .start_provisioner("convert", &["apply", "--yes"])
+        .unwrap();
+    wait::until_true("the copy to begin", || run.log().contains("copying")).unwrap();
+    run.crash();
+    cluster.inside("old", "echo two >/data/word");
+    provision(site, "apply --yes", 0);
+    let content = "md5sum /data/fill; cat /data/word";
+    assert_eq!(cluster.inside("old", content), format!("{sum}\ntwo"));
+    let files = shell(site, "w1", &format!("ls {STORAGE}/images"));
+    assert!(!files.contains("btrfs"), "{files}");
+    let again = provision(site, "volume convert default/data-old-0 --yes", 0);
+    assert!(again.contains("needs no change"), "{again}");
+    cluster.restore("--claim default/data-old-0");
+    assert_eq!(cluster.inside("old", content), format!("{sum}\none"));
 }
 
 fn a_broken_workers_data_is_moved_and_not_restored(cluster: &SharedCluster) {

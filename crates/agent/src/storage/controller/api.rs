@@ -144,17 +144,13 @@ impl Api {
     }
 
     /// Tells the scheduler which claims fit here. Kubernetes has this API since 1.24.
-    pub(super) async fn publish_room(
-        &self,
-        objects: &Objects,
-        room_for: impl Fn(&StorageClass) -> u64,
-    ) -> Result<()> {
+    pub(super) async fn publish_room(&self, objects: &Objects, room: u64) -> Result<()> {
         let (node, capacities) = (
             &self.node,
             Request::new("/apis/storage.k8s.io/v1/namespaces/kube-system/csistoragecapacities"),
         );
         for class in &objects.classes {
-            let (room, class) = (room_for(class), &class.metadata.name);
+            let class = &class.metadata.name;
             let name = format!("{node}.{}", &crate::sha256::of(class)[..16]);
             let owner = json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": objects.node.metadata.uid});
             let capacity = json!({

@@ -7,9 +7,7 @@
 use serde_json::json;
 
 use super::api::Objects;
-use crate::storage::volume::{
-    BACKUP, CLASS, CLASS_WITHOUT_BACKUP, ClaimRecord, Image, Inventory, UNKNOWN_CLAIM, Volume,
-};
+use crate::storage::volume::{BACKUP, CLASS, ClaimRecord, Image, Inventory, UNKNOWN_CLAIM, Volume};
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Fate {
@@ -77,18 +75,13 @@ fn retained(node: &str, image: &Image, objects: &Objects) -> Volume {
 
 /// For an image without a record. The name of a provisioned volume contains its claim's UID.
 fn guess_claim(image: &Image, objects: &Objects) -> ClaimRecord {
-    let class = if image.has_snapshots {
-        CLASS
-    } else {
-        CLASS_WITHOUT_BACKUP
-    };
     let unknown = ClaimRecord {
         namespace: "kube-system".to_owned(),
         name: UNKNOWN_CLAIM.to_owned(),
         uid: UNKNOWN_CLAIM.to_owned(),
-        class: class.to_owned(),
+        class: CLASS.to_owned(),
         access_modes: vec!["ReadWriteOnce".to_owned()],
-        is_backed_up: image.has_snapshots,
+        is_backed_up: true,
     };
     let Some(claim) = objects
         .claims
@@ -122,7 +115,6 @@ mod tests {
             volume: "pvc-1".to_owned(),
             copy,
             bytes: 1 << 30,
-            has_snapshots: true,
             ..Image::default()
         }
     }

@@ -8,8 +8,7 @@ use super::quota::{self, Refusals};
 use super::retention::{self, Fate};
 use crate::kube_api::{Node, ObjectReference};
 use crate::storage::volume::{
-    self, BACKUP, CLASS_WITHOUT_BACKUP, ClaimRecord, HELD, Image, Inventory, LABEL_PREFIX,
-    MAX_PER_WORKER, Volume,
+    self, BACKUP, ClaimRecord, HELD, Image, Inventory, LABEL_PREFIX, MAX_PER_WORKER, Volume,
 };
 
 #[derive(Debug, PartialEq)]
@@ -27,8 +26,8 @@ pub(super) enum Task {
     Unnamed(Image, Fate),
     /// Record an image's claim on the disk.
     Remember(Image, ClaimRecord),
-    /// Publish that it is mounted, the bytes in use, and whether it has snapshots.
-    Report(Volume, u64, bool),
+    /// Publish that it is mounted, and the bytes in use.
+    Report(Volume, u64),
     Grow(Volume, Image, u64),
     /// Delete the object, and the data if the reclaim policy says so.
     Release(Volume),
@@ -142,10 +141,9 @@ fn for_image(
             if volume
                 .used()
                 .is_none_or(|it| it.abs_diff(used) > (used / 20).max(8 << 20))
-                || volume.has_snapshots() != image.has_snapshots
                 || !volume.has_been_mounted() =>
         {
-            tasks.push(Task::Report(volume.clone(), used, image.has_snapshots))
+            tasks.push(Task::Report(volume.clone(), used))
         }
         Some(_) => {}
     }
@@ -209,17 +207,8 @@ fn for_new_claim(
             message.to_owned(),
         ));
     }
-    let without_btrfs = (class.has_backups() && !disk.has_btrfs).then(|| {
-        format!(
-            "{node} lacks Btrfs, which restore points need, so the claim waits for another worker: use the storage class \
-             {CLASS_WITHOUT_BACKUP}, or have the operator install btrfs-progs and the kernel module btrfs"
-        )
-    });
-    match claim.selected_node() {
-        // The scheduler skips this worker, and would only report a lack of space.
-        "" => return without_btrfs.map(|cause| Task::Warn(reference, "ProvisioningFailed", cause)),
-        selected if selected != node => return None,
-        _ => {}
+    if claim.selected_node() != node {
+        return None;
     }
     let spec = json!({
         "claimRef": reference,
@@ -238,7 +227,7 @@ fn for_new_claim(
     if !class.has_backups() {
         volume.object["metadata"]["annotations"][BACKUP] = "false".into();
     }
-    let cause = without_btrfs.or_else(|| refusals.get(metadata.uid.as_str()).cloned());
+    let cause = refusals.get(metadata.uid.as_str()).cloned();
     Some(match cause.filter(|_| existing.is_none()) {
         Some(cause) => Task::Refuse(volume, cause),
         None => Task::Provision(volume),
@@ -283,9 +272,9 @@ fn unsupported(claim: &ClaimSpec, class: &StorageClass) -> Option<&'static str> 
         .find_map(|(applies, message)| applies.then_some(message))
 }
 
-/// The size of the largest claim of this class that the scheduler may send here.
-pub(super) fn room_for(class: &StorageClass, disk: &Inventory) -> u64 {
-    match disk.images.len() < MAX_PER_WORKER && (disk.has_btrfs || !class.has_backups()) {
+/// The size of the largest claim that the scheduler may send here.
+pub(super) fn room_for(disk: &Inventory) -> u64 {
+    match disk.images.len() < MAX_PER_WORKER {
         true => disk.room,
         false => 0,
     }

@@ -1,39 +1,29 @@
-//! Keeps mounted volumes writable, with or without the API: thaws those left frozen, and frees the space that snapshots hold.
+//! Keeps mounted volumes writable, with or without the API: thaws those left frozen, and frees the space that old indexes hold.
 
 use std::fs::File;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
-use deletion::{Expiry, Reason};
 
-use super::reclaimer::Reclaimer;
 use crate::storage::container::Container;
-use crate::storage::{disk, import, snapshot};
+use crate::storage::{disk, history, import};
 
-/// Half of a container's margin must last this long.
-const SPACE_INTERVAL: Duration = Duration::from_millis(250);
-const THAW_INTERVAL: Duration = Duration::from_secs(20);
-/// A weekly backup still finds its parent. Older snapshots belong to backups or moves that were given up.
-const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(8 * 86_400);
+const INTERVAL: Duration = Duration::from_secs(20);
 
-/// Starts its threads.
+/// Starts its thread.
 pub(super) fn start() {
-    thread::spawn(|| repeat(THAW_INTERVAL, thaw_and_expire));
-    let mut reclaimer = Reclaimer::default();
-    thread::spawn(move || repeat(SPACE_INTERVAL, || reclaimer.step()));
-}
-
-fn repeat(interval: Duration, mut step: impl FnMut() -> Result<()>) {
-    let mut logged = None;
-    loop {
-        let error = step().err().map(|it| format!("{it:#}"));
-        if let Some(error) = error.as_ref().filter(|_| error != logged) {
-            tracing::warn!(error, "will retry");
+    thread::spawn(|| {
+        let mut logged = None;
+        loop {
+            let error = thaw_and_expire().err().map(|it| format!("{it:#}"));
+            if let Some(error) = error.as_ref().filter(|_| error != logged) {
+                tracing::warn!(error, "will retry");
+            }
+            logged = error;
+            thread::sleep(INTERVAL);
         }
-        logged = error;
-        thread::sleep(interval);
-    }
+    });
 }
 
 fn thaw_and_expire() -> Result<()> {
@@ -56,13 +46,12 @@ fn thaw_and_expire() -> Result<()> {
                 "thawed a volume that was left frozen"
             );
         }
-        if image.has_snapshots {
-            let is_expired = |it: &str| snapshot::age(it, now) > Some(SNAPSHOT_LIFETIME);
-            result = result.and(
-                Container::at(&image.stem())
-                    .delete_snapshots(Reason::Expired(Expiry::Retention), is_expired),
-            );
+        if image.is_in_container {
+            result = result.and(Container::at(&image.stem()).delete_snapshots(image));
         }
     }
-    result.and(import::expire_replaced(now))
+    let images = || Ok(disk::inventory()?.images);
+    result
+        .and(history::expire(images, now))
+        .and(import::expire_replaced(now))
 }

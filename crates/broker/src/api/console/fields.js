@@ -21,7 +21,7 @@ const GROUPS = [
     ["maintenance_window", "Maintenance window", controls.maintenanceWindow],
     ["max_data_loss", "Restore a dead worker's volumes automatically", controls.dataLoss],
     ["accept_data_loss", "Volumes that may be lost", controls.acceptedLosses],
-    ["convert_volume", "Give a volume snapshots", controls.claim],
+    ["convert_volume", "Convert a volume", controls.claim],
   ]],
 ];
 

@@ -44,7 +44,7 @@ pub enum VolumeRequest {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_without_undo: bool,
     },
-    /// Give snapshots to this claim's volume.
+    /// Convert this claim's volume to a plain image.
     Convert(String),
 }
 
@@ -86,7 +86,7 @@ impl VolumeRequest {
                 "Restoring volumes",
                 "The volumes are restored, and their pods are starting",
             ],
-            Self::Convert(_) => ["Converting a volume", "The volume has snapshots"],
+            Self::Convert(_) => ["Converting a volume", "The volume is converted"],
         }
     }
 }

@@ -7,11 +7,6 @@ use crate::model::plan::packages::{self, Need};
 pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
     let missing = packages::missing(host.view, host.seen);
     let names = Vec::from_iter(missing.iter().map(|(package, _)| package.name));
-    let lacks_btrfs = host.seen.inventory().is_some_and(|it| !it.has_btrfs);
-    if lacks_btrfs && !names.contains(&"btrfs-progs") && host.has("storage") {
-        let what = "its kernel lacks Btrfs, so it takes no new volumes with backups: install the kernel's module btrfs";
-        wrong(false, what.to_owned());
-    }
     let is_planned = host
         .steps
         .iter()

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 
 use agent::facts::{Condition, Facts, FileFact, Place, Proxy, Route, SysctlSetting, UnitFact};
-use agent::storage::{stream, volume::Inventory};
 use config::cluster::ClusterSpec;
 use config::plans::Size;
 
 use super::super::tests::{FILE, healthy, spec, succeeded, with_view};
 use super::*;
-use crate::model::state::INVENTORY;
 use crate::planning::planner;
-use crate::volumes::model::placement::expected_inventory;
 
 const ITEM_BYTES: u64 = 10 << 20;
 
@@ -293,6 +290,13 @@ fn other_distributions_are_not_told_to_use_apt() {
 }
 
 /// The steps that install packages, each with whether it must succeed.
+/// Its registry has a CA of its own, so only image pulls need the public ones.
+fn optional() -> ClusterSpec {
+    let registry =
+        "registry: {addresses: ['https://192.0.2.1'], ca: ca.crt, credentials: {token: t}}";
+    spec(&format!("{}{registry}\n", FILE.replace("1.20.2", "1.34.3")))
+}
+
 type Installations = Vec<(String, bool)>;
 
 /// Those of a worker that lacks these programs, and the findings.
@@ -307,70 +311,52 @@ fn with_mirror(
         .then_some(Condition::PackagesTried)
         .into_iter()
         .collect();
-    let mut listing = Vec::new();
-    let has_btrfs = !programs.contains(&"mkfs.btrfs");
-    let inventory = Inventory {
-        has_btrfs,
-        ..Inventory::default()
-    };
-    stream::write_result(&mut listing, Ok(inventory)).unwrap();
-    let commands = &mut hosts.get_mut("w1").unwrap().commands;
-    commands.insert(
-        INVENTORY.to_owned(),
-        succeeded(String::from_utf8(listing).unwrap()),
-    );
-    let steps = with_view(&file(), &hosts, |view| {
-        let steps = planner::plan(view).steps;
-        // Volumes are placed on a new worker that has their tools, or gets them in the plan.
-        let inventory = expected_inventory(view, view.workers().next().unwrap());
-        let installs_btrfs = steps.iter().any(|it| it.what.contains("btrfs-progs"));
-        assert_eq!(inventory.unwrap().has_btrfs, has_btrfs || installs_btrfs);
-        steps
-    });
+    setup.lacks_ca_certificates = programs.contains(&"ca-certificates");
+    let steps = with_view(&optional(), &hosts, |view| planner::plan(view).steps);
     let installations = steps.into_iter().filter_map(|step| match step.action {
         Action::Install(packages) => Some((step.what, packages.is_required)),
         _ => None,
     });
-    (installations.collect(), found(&file(), &hosts, true))
+    (installations.collect(), found(&optional(), &hosts, true))
 }
 
 #[test]
 fn a_host_with_a_mirror_gets_its_packages_in_one_step() {
     let step = |what: &str, is_required| (vec![(what.to_owned(), is_required)], Vec::new());
     assert_eq!(
-        with_mirror(bare(&file()), &["mkfs.btrfs", "socat"], false),
-        step("install btrfs-progs with apt", false)
+        with_mirror(bare(&optional()), &["ca-certificates", "socat"], false),
+        step("install ca-certificates with apt", false)
     );
     assert_eq!(
-        with_mirror(bare(&file()), &["mkfs.btrfs", "ip"], true),
-        step("install iproute2, btrfs-progs with apt", true)
+        with_mirror(bare(&optional()), &["ca-certificates", "ip"], true),
+        step("install iproute2, ca-certificates with apt", true)
     );
     assert_eq!(
-        with_mirror(installed(&file()), &["ip"], false),
+        with_mirror(installed(&optional()), &["ip"], false),
         step("install iproute2 with apt", false)
     );
 }
 
 #[test]
 fn an_optional_package_that_apt_could_not_install_is_a_warning_and_no_step() {
-    let (steps, findings) = with_mirror(bare(&file()), &["mkfs.btrfs"], true);
+    let (steps, findings) = with_mirror(bare(&optional()), &["ca-certificates"], true);
     assert_eq!(steps, []);
     assert_one(
         &findings,
         false,
-        "run `apt-get update && apt-get install btrfs-progs`",
+        "run `apt-get update && apt-get install ca-certificates`",
     );
 }
 
 #[test]
 fn a_host_without_a_mirror_gets_one_command() {
     let change: Change =
-        |it| it.setup.missing_programs = ["mkfs.btrfs".into(), "nft".into(), "ip".into()].into();
+        |it| it.setup.missing_programs = ["mkfs.ext4".into(), "nft".into(), "ip".into()].into();
     let findings = after(bare(&file()), "w1", change, true);
     assert_one(
         &findings,
         true,
-        "apt-get install iproute2 nftables btrfs-progs`",
+        "apt-get install iproute2 nftables e2fsprogs`",
     );
 }
 

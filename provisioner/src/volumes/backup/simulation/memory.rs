@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::rc::Rc;
 
+use agent::storage::snapshot::StreamFormat;
 use anyhow::{Context as _, Result, ensure};
 use deletion::Deletion;
 
@@ -132,7 +133,7 @@ impl SnapshotStore for MemoryStore {
     fn write(
         &self,
         _: &str,
-        _: bool,
+        _: Option<StreamFormat>,
         produce: &mut dyn FnMut(&mut dyn Write) -> Result<()>,
     ) -> Result<Stored> {
         let mut all = self.open()?;
@@ -150,7 +151,7 @@ impl SnapshotStore for MemoryStore {
     fn read(
         &self,
         snapshot: &str,
-        _: bool,
+        _: Option<StreamFormat>,
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
     ) -> Result<()> {
         let data = self

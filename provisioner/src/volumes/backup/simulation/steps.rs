@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
 use std::rc::Rc;
 
+use agent::storage::snapshot::StreamFormat;
 use anyhow::Result;
 use deletion::Deletion;
 
@@ -124,11 +125,11 @@ impl SnapshotStore for SteppedStore {
     fn write(
         &self,
         tag: &str,
-        is_stream: bool,
+        format: Option<StreamFormat>,
         produce: &mut dyn FnMut(&mut dyn Write) -> Result<()>,
     ) -> Result<Stored> {
         self.1.around_write(|| {
-            self.0.write(tag, is_stream, &mut |output| {
+            self.0.write(tag, format, &mut |output| {
                 produce(output).inspect(|()| self.1.step())
             })
         })
@@ -137,10 +138,10 @@ impl SnapshotStore for SteppedStore {
     fn read(
         &self,
         snapshot: &str,
-        is_stream: bool,
+        format: Option<StreamFormat>,
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
     ) -> Result<()> {
-        self.1.around(|| self.0.read(snapshot, is_stream, consume))
+        self.1.around(|| self.0.read(snapshot, format, consume))
     }
 
     fn prune(

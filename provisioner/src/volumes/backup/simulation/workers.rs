@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use agent::storage::snapshot::{Capture, Captured, Snapshot};
+use agent::storage::snapshot::{Capture, Captured, Goal, Snapshot, StreamFormat};
 use agent::storage::stream;
 use agent::storage::volume::{Image, Inventory, Store, Volume};
 use anyhow::{Result, ensure};
@@ -143,7 +143,6 @@ impl Workers for ModelWorkers {
         let image = |it: &ModelVolume| Image {
             volume: it.source.claim.clone(),
             copy: it.copy(),
-            has_snapshots: true,
             ..Image::default()
         };
         let names = |claims: &[&str]| BTreeSet::from_iter(claims.iter().map(ToString::to_string));
@@ -168,12 +167,19 @@ impl Workers for ModelWorkers {
             capture.owner.is_none() || !self.is_crowded.get(),
             "there is no room for a snapshot"
         );
+        // About every fifth capture has so many changes that a draft comes first.
+        let is_draft = capture.goal == Goal::ExactIfSmall
+            && !capture.is_stopped
+            && self.writes.get().is_multiple_of(5);
         let mut described = Vec::new();
         let mut output = Vec::new();
         // Flushing takes time, and pods write until the snapshot is taken.
         self.clock.set(self.now() + self.writes.get() % 3);
         self.step();
         for request in &capture.volumes {
+            if is_draft {
+                self.step();
+            }
             let mut volumes = self.volumes.borrow_mut();
             let volume = volumes
                 .get_mut(&*request.location.volume)
@@ -200,11 +206,14 @@ impl Workers for ModelWorkers {
                 name,
                 size: 1 << 30,
                 is_incremental,
+                // The provisioner does not look into a stream of this format.
+                format: StreamFormat::Btrfs,
             });
             described.push(Captured {
                 bytes: BLOCKS,
                 snapshot,
-                is_damaged: false,
+                is_draft,
+                ..Captured::default()
             });
         }
         self.step();

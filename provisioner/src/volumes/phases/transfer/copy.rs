@@ -4,23 +4,27 @@ use std::io::{BufRead, Read};
 use std::time::{Duration, Instant, SystemTime};
 
 use agent::storage::jobs::Job;
-use agent::storage::snapshot::{Capture, Captured, Progress, Receive, Request, Snapshot};
+use agent::storage::snapshot::{
+    Capture, Captured, Goal, Progress, Receive, Request, Snapshot, StreamFormat,
+};
 use agent::storage::stream;
 use agent::storage::volume::{Location, Store, Volume};
 use anyhow::{Context as _, Result, bail, ensure};
+use blocks::diff;
 use daemon::timestamp::unix_millis;
-use indicatif::HumanBytes;
 
 use super::rounds::{self, Round};
 use crate::backup::restic::Restic;
 use crate::host::site::Site;
 use crate::model::error::Error;
 use crate::volumes::backup::points::{self, UnreadableBackup};
-use crate::volumes::model::catalog::{Entry, Source, VolumeBackup};
+use crate::volumes::model::catalog::{Content as _, Entry, Source, VolumeBackup};
 use crate::volumes::model::placement::{Origin, Transfer};
 
 /// The owner of a move's snapshots.
 const OWNER: &str = "move";
+/// The first copy is sent in parts, after which it can resume. Each is twice as large as the one before.
+const FIRST_PART_BYTES: u64 = 64 << 20;
 
 /// The waits before each attempt to read a snapshot. restic itself retries a 503, but neither a 404 nor wrong bytes for long.
 const READ_DELAY_SECONDS: [u64; 3] = [0, 5, 15];
@@ -37,12 +41,13 @@ pub(super) struct Staged<'a> {
 pub(super) struct Replica {
     volume: String,
     progress: Progress,
-    size: u64,
-    /// Whether its last snapshot was sent in full.
+    /// Whether its last round has sent data that it had never had.
     was_full: bool,
+    /// Whether an earlier run has begun it, and this one has sent nothing yet.
+    is_resumed: bool,
 }
 
-/// Copies the volumes that have snapshots while their pods run, until the copies are close behind or get no closer.
+/// Copies the images while their pods run, until the copies are close behind or get no closer.
 ///
 /// If their worker has no room for snapshots, there are no replicas, and the volumes are copied once their pods have stopped.
 pub(super) fn precopy(site: &Site<'_>, group: &[Transfer]) -> Result<Vec<Replica>> {
@@ -70,16 +75,14 @@ fn replicate(site: &Site<'_>, group: &[Transfer]) -> Result<Vec<Replica>> {
     let mut replicas = Vec::new();
     for transfer in group.iter().filter(|it| it.volume.has_snapshots()) {
         ensure!(!site.is_skipped(&transfer.to), "{} is skipped", transfer.to);
-        if site.inventory(&transfer.to)?.has_btrfs {
-            replicas.push((transfer, Replica::find(site, transfer)?));
-        }
+        replicas.push((transfer, Replica::find(site, transfer)?));
     }
     let mut rounds = Vec::new();
     while rounds::needs_another(&rounds) {
         let (start, mut is_full) = (Instant::now(), false);
         for (transfer, replica) in &mut replicas {
             replica
-                .update(site, transfer)
+                .follow(site, transfer)
                 .with_context(|| format!("cannot copy {}", transfer.volume.claim()))?;
             is_full |= replica.was_full;
         }
@@ -115,7 +118,6 @@ pub(crate) fn import_directory(
         location: location.clone(),
         current: None,
         convert: None,
-        wants_snapshots: false,
     };
     Restore::new(site, backup, entry)?.send(
         host,
@@ -137,7 +139,6 @@ fn stage<'a>(
         location: location(volume, copy),
         current: volume.copy(),
         convert: source.is_static().then(|| source.image_size(used)),
-        wants_snapshots: volume.is_backed_up(),
     };
     let (copy, capacity) = match (from, replica) {
         (Origin::Backup(backup, entry), _) if entry.links.is_empty() => {
@@ -153,25 +154,29 @@ fn stage<'a>(
             transfer.size(),
         ),
         (Origin::Worker, Some(mut replica)) => {
-            if let Err(error) = replica.update(site, transfer) {
+            if let Err(error) = replica.update(site, transfer, Some(OWNER), Goal::Exact) {
                 do_without_snapshots(site, transfer, error)?;
                 return stage(site, transfer, None);
             }
-            (replica.progress.copy, replica.size)
+            (replica.progress.copy, replica.progress.size)
+        }
+        (Origin::Worker, None) if volume.has_snapshots() => {
+            let mut replica = Replica::new(volume, None);
+            replica.update(site, transfer, None, Goal::Exact)?;
+            (replica.progress.copy, replica.progress.size)
         }
         (Origin::Worker, None) => {
-            let (source, location) = (Source::of(volume), volume.location.clone());
-            site.export(
-                &volume.node,
-                &Job::Export {
-                    location,
-                    is_stopped: true,
-                },
-                |used, input| {
-                    relay(site, transfer, &import(&source, used), used, input)?;
-                    Ok((copy, source.image_size(used)))
-                },
-            )?
+            let (source, job) = (Source::of(volume), capture(volume, None, None, Goal::Exact));
+            site.export(&volume.node, &job, |[captured]: [Captured; 1], input| {
+                relay(
+                    site,
+                    transfer,
+                    &import(&source, captured.bytes),
+                    captured.bytes,
+                    input,
+                )?;
+                Ok((copy, source.image_size(captured.bytes)))
+            })?
         }
     };
     if matches!(from, Origin::Worker) {
@@ -197,8 +202,25 @@ fn relay(
 ) -> Result<()> {
     let Transfer { volume, to, .. } = transfer;
     let what = format!("copying {} to {to}", volume.claim());
-    site.import(to, job, |output| {
-        stream::copy(input, output, site.progress(&volume.node, &what, bytes)).map(drop)
+    let progress = site.progress(&volume.node, &what, bytes);
+    site.import(to, job, |output| match job {
+        Job::Receive(_) => stream::send(output, None, |output| {
+            stream::receive(input, |it| diff::relay(it, output, progress)).map(drop)
+        }),
+        _ => stream::copy(input, output, progress).map(drop),
+    })
+}
+
+/// The job that sends a volume. For [`Goal::Exact`], its pods must be stopped.
+fn capture(volume: &Volume, owner: Option<&str>, parent: Option<String>, goal: Goal) -> Job {
+    Job::Capture(Capture {
+        volumes: vec![Request {
+            parent,
+            ..Request::whole(volume.location.clone(), volume.capacity)
+        }],
+        owner: owner.map(str::to_owned),
+        is_stopped: goal == Goal::Exact,
+        goal,
     })
 }
 
@@ -207,99 +229,72 @@ impl Replica {
         self.volume == transfer.volume.name()
     }
 
-    /// What an interrupted transfer has left on the target, or else a new one.
-    fn find(site: &Site<'_>, Transfer { volume, to, .. }: &Transfer) -> Result<Self> {
-        let (name, current) = (volume.name().to_owned(), volume.copy());
-        let found: Option<Progress> = site.storage(
-            to,
-            &Job::Progress {
-                volume: name.clone(),
-                current,
-            },
-        )?;
-        Ok(Self {
-            volume: name,
-            progress: found.unwrap_or_else(|| Progress {
+    fn new(volume: &Volume, progress: Option<Progress>) -> Self {
+        Self {
+            volume: volume.name().to_owned(),
+            is_resumed: progress.is_some(),
+            progress: progress.unwrap_or_else(|| Progress {
                 copy: new_copy(volume),
                 ..Progress::default()
             }),
-            size: 0,
             was_full: false,
-        })
+        }
     }
 
-    /// Sends the changes since its last snapshot, or the rest of its first.
-    fn update(&mut self, site: &Site<'_>, transfer: &Transfer) -> Result<()> {
-        let volume = &transfer.volume;
-        if let Some((snapshot, skip)) = self.progress.partial.take() {
-            let (job, mut exists) = (
-                Job::Resume {
-                    location: volume.location.clone(),
-                    snapshot,
-                    skip,
-                },
-                false,
-            );
-            let resumed = site.export(&volume.node, &job, |captured, input| {
-                exists = true;
-                site.say(
-                    &volume.node,
-                    &format!(
-                        "resuming the copy of {} after {}",
-                        volume.claim(),
-                        HumanBytes(skip)
-                    ),
-                );
-                self.receive(site, transfer, captured, skip, input)
-            });
-            // Without that snapshot, the copy starts again.
-            if exists {
-                resumed?;
+    /// What an interrupted transfer has left on the target, or else a new one.
+    fn find(site: &Site<'_>, Transfer { volume, to, .. }: &Transfer) -> Result<Self> {
+        let job = Job::Progress {
+            volume: volume.name().to_owned(),
+            current: volume.copy(),
+        };
+        Ok(Self::new(volume, site.storage(to, &job)?))
+    }
+
+    /// Sends drafts until it has the whole image.
+    fn follow(&mut self, site: &Site<'_>, transfer: &Transfer) -> Result<()> {
+        self.was_full = false;
+        for bytes in std::iter::successors(Some(FIRST_PART_BYTES), |it| it.checked_mul(2)) {
+            if !self.update(site, transfer, Some(OWNER), Goal::Draft { bytes })? {
+                return Ok(());
             }
         }
-        let request = Request {
-            parent: self.progress.received.clone(),
-            ..Request::whole(volume.location.clone())
-        };
-        let capture = Capture {
-            volumes: vec![request],
-            owner: Some(OWNER.to_owned()),
-            is_stopped: false,
-        };
-        site.export(
-            &volume.node,
-            &Job::Capture(capture),
-            |[captured]: [Captured; 1], input| self.receive(site, transfer, captured, 0, input),
-        )
+        bail!("{} sends ever more parts: check it", transfer.volume.node)
     }
 
-    fn receive(
+    /// Sends the changes since its last snapshot. Returns whether it still has only a part of the image.
+    fn update(
         &mut self,
         site: &Site<'_>,
         transfer: &Transfer,
-        captured: Captured,
-        skip: u64,
-        input: &mut dyn BufRead,
-    ) -> Result<()> {
-        let snapshot = captured
-            .snapshot
-            .context("it has no snapshots, although its PersistentVolume says so: try again")?;
-        self.was_full = !snapshot.is_incremental;
-        let request = Receive {
-            location: location(&transfer.volume, self.progress.copy),
-            current: transfer.volume.copy(),
-            bytes: captured.bytes,
-            resume_at: (!snapshot.is_incremental).then_some(skip),
-            snapshot: snapshot.clone(),
-        };
-        let expected = if snapshot.is_incremental {
-            snapshot.size
-        } else {
-            captured.bytes.saturating_sub(skip)
-        };
-        relay(site, transfer, &Job::Receive(request), expected, input)?;
-        (self.progress.received, self.size) = (Some(snapshot.name), snapshot.size);
-        Ok(())
+        owner: Option<&str>,
+        goal: Goal,
+    ) -> Result<bool> {
+        let (volume, parent) = (&transfer.volume, self.progress.received.clone());
+        let job = capture(volume, owner, parent.clone(), goal);
+        site.export(&volume.node, &job, |[captured]: [Captured; 1], input| {
+            let is_exact = !captured.is_draft && !captured.is_partial;
+            let snapshot = captured
+                .snapshot
+                .filter(|it| it.format == StreamFormat::Diff && (is_exact || goal != Goal::Exact))
+                .context("the worker's response does not match the request")?;
+            if std::mem::take(&mut self.is_resumed) && snapshot.is_incremental {
+                site.say(
+                    &volume.node,
+                    &format!("resuming the copy of {}", volume.claim()),
+                );
+            }
+            self.was_full |= !snapshot.is_incremental || captured.is_partial;
+            let job = Job::Receive(Receive {
+                location: location(volume, self.progress.copy),
+                current: volume.copy(),
+                bytes: captured.bytes,
+                parent: parent.filter(|_| snapshot.is_incremental),
+                snapshot: snapshot.clone(),
+            });
+            relay(site, transfer, &job, captured.stream_bytes, input)?;
+            (self.progress.received, self.progress.size) = (Some(snapshot.name), snapshot.size);
+            Ok(captured.is_partial)
+        })
     }
 }
 
@@ -324,18 +319,9 @@ impl<'a> Restore<'a> {
 
     /// Sends the links that the target lacks, and returns its copy.
     fn send_chain(&self, transfer: &Transfer) -> Result<u64> {
-        let (entry, Progress { copy, received, .. }) =
-            (self.entry, Replica::find(self.site, transfer)?.progress);
-        let present = entry
-            .links
-            .iter()
-            .position(|it| Some(&it.name) == received.as_ref());
-        for (index, link) in entry
-            .links
-            .iter()
-            .enumerate()
-            .skip(present.map_or(0, |it| it + 1))
-        {
+        let (entry, progress) = (self.entry, Replica::find(self.site, transfer)?.progress);
+        let (copy, present) = (progress.copy, links_present(entry, &progress));
+        for (index, link) in entry.links.iter().enumerate().skip(present) {
             let request = Receive {
                 location: location(&transfer.volume, copy),
                 current: transfer.volume.copy(),
@@ -343,9 +329,10 @@ impl<'a> Restore<'a> {
                     name: link.name.clone(),
                     size: entry.source.capacity,
                     is_incremental: index > 0,
+                    format: link.format,
                 },
                 bytes: entry.bytes,
-                resume_at: None,
+                parent: entry.links[..index].last().map(|it| it.name.clone()),
             };
             self.send(
                 &transfer.to,
@@ -374,7 +361,13 @@ impl<'a> Restore<'a> {
             let result = site.import(host, job, |output| {
                 stream::send(output, Some(digest), |output| {
                     let copy = |input: &mut dyn Read| {
-                        stream::copy(input, &mut *output, &mut progress).map(drop)
+                        match entry.format() {
+                            Some(StreamFormat::Diff) => {
+                                diff::relay(input, &mut *output, &mut progress)
+                            }
+                            _ => stream::copy(input, &mut *output, &mut progress),
+                        }
+                        .map(drop)
                     };
                     points::read(&self.restic, self.backup, *entry, snapshot, copy).inspect_err(
                         |error| cause = error.downcast_ref().map(UnreadableBackup::to_string),
@@ -396,6 +389,17 @@ impl<'a> Restore<'a> {
     }
 }
 
+/// How many of an entry's links a staged copy has. None, if it also has a part of another chain's link. Pure.
+fn links_present(entry: &Entry, progress: &Progress) -> usize {
+    let name = |index: usize| entry.links.get(index).map(|it| &it.name);
+    let is_count = |count: &usize| {
+        name(count - 1) == progress.received.as_ref()
+            && (progress.interrupted.is_none() || progress.interrupted.as_ref() == name(*count))
+            && progress.size <= entry.source.capacity
+    };
+    (1..=entry.links.len()).find(is_count).unwrap_or_default()
+}
+
 fn new_copy(volume: &Volume) -> u64 {
     let now = unix_millis(SystemTime::now()).unsigned_abs();
     now.max(volume.copy().unwrap_or_default().wrapping_add(1))
@@ -405,5 +409,39 @@ pub(super) fn location(volume: &Volume, copy: u64) -> Location {
     Location {
         volume: volume.name().to_owned(),
         store: Store::Image(copy),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volumes::model::catalog::Link;
+
+    #[test]
+    fn a_restore_continues_only_a_copy_that_has_nothing_of_another_chain() {
+        let volume = Volume::new("pvc-1", "w1", 0, 1 << 30, serde_json::json!({}));
+        let link = |name: &str| Link {
+            name: name.to_owned(),
+            ..Link::default()
+        };
+        let entry = Entry {
+            links: ["a", "b", "c"].map(link).into(),
+            ..Entry::empty(Source::of(&volume), "")
+        };
+        let present = |received: &str, interrupted: Option<&str>, size| {
+            let progress = Progress {
+                copy: 1,
+                size,
+                received: Some(received.to_owned()),
+                interrupted: interrupted.map(str::to_owned),
+            };
+            links_present(&entry, &progress)
+        };
+        assert_eq!(present("b", None, 1 << 30), 2);
+        assert_eq!(present("b", Some("c"), 1 << 30), 2);
+        assert_eq!(present("b", Some("x"), 1 << 30), 0);
+        assert_eq!(present("c", Some("d"), 1 << 30), 0);
+        assert_eq!(present("x", None, 1 << 30), 0);
+        assert_eq!(present("b", None, 2 << 30), 0);
     }
 }

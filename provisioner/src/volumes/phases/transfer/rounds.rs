@@ -5,7 +5,7 @@ use std::time::Duration;
 /// A round that is this quick leaves little to copy once the pods have stopped.
 const QUICK: Duration = Duration::from_secs(2);
 const MAX_ROUNDS: usize = 10;
-/// A worker that is short of space deletes its snapshots, so that the next round is a full one again.
+/// After a worker has lost its index, the next round is a full one again.
 const MAX_FULL_ROUNDS: usize = 4;
 
 /// One copy of the volumes while their pods run.

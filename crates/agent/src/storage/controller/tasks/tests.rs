@@ -1,3 +1,4 @@
+use crate::storage::volume::CLASS_WITHOUT_BACKUP;
 use std::slice::from_ref;
 
 use proptest::prelude::*;
@@ -20,7 +21,6 @@ fn claim() -> Value {
 
 fn empty_disk() -> Inventory {
     Inventory {
-        has_btrfs: true,
         room: 1 << 40,
         ..Inventory::default()
     }
@@ -226,34 +226,6 @@ fn a_bound_volume_stays_beyond_the_backup_quota_but_does_not_grow() {
         tasks(10, 11)[..],
         [.., Task::Mount(..), Task::Warn(_, "VolumeResizeFailed", _)]
     ));
-}
-
-#[test]
-fn a_worker_without_btrfs_takes_only_claims_without_backups() {
-    let disk = Inventory {
-        has_btrfs: false,
-        ..empty_disk()
-    };
-    let tasks = |class: &Value, node| {
-        let objects = Objects {
-            classes: decoded(from_ref(class)),
-            claims: decoded(&[sized_claim("1", 1, node)]),
-            ..Objects::default()
-        };
-        (
-            plan("w1", None, &objects, &disk),
-            room_for(&objects.classes[0], &disk),
-        )
-    };
-    let is_cause =
-        |text: &str| text.contains("w1 lacks Btrfs") && text.contains(CLASS_WITHOUT_BACKUP);
-    let mut class = class();
-    assert!(matches!(&tasks(&class, "w1").0[..], [Task::Refuse(_, cause)] if is_cause(cause)));
-    assert!(matches!(&tasks(&class, "").0[..], [Task::Warn(_, _, cause)] if is_cause(cause)));
-    assert_eq!(tasks(&class, "w2"), (Vec::new(), 0));
-    class["parameters"] = json!({"backup": "false"});
-    assert!(matches!(tasks(&class, "w1").0[..], [Task::Provision(_)]));
-    assert_eq!(tasks(&class, ""), (Vec::new(), disk.room));
 }
 
 #[test]

@@ -171,6 +171,7 @@ impl World {
             VolumeChange::Move(transfers) | VolumeChange::Rescue(transfers, _) => {
                 self.transfer(host, transfers, progress)?
             }
+            VolumeChange::Convert(_) => return Err("no volume is in a container".to_owned()),
             VolumeChange::ConfirmEmpty(_) => {}
             VolumeChange::Resume(name) => self.storage.hold(name, false),
             VolumeChange::Forget(name) => return Err(format!("{name} still has a claim")),
