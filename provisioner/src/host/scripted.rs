@@ -55,6 +55,10 @@ impl Transport for Hosts {
 
     /// A local process that prints the response, and discards its input.
     fn agent_command(&self, host: &Host, arguments: &[String]) -> Option<Command> {
+        // Its response would depend on that input.
+        if arguments == agent::storage::jobs::Job::standby_arguments() {
+            return None;
+        }
         let request = Request::Run(protocol::Command {
             line: arguments.to_vec(),
             ..protocol::Command::default()

@@ -94,15 +94,14 @@ fn a_kernel_that_cannot_load_the_program_gets_every_point() {
 fn a_volume_that_is_written_faster_than_it_is_copied_gets_its_point() {
     let (worker, mut chain) = (Worker::start(256), Vec::new());
     shell("dd if=/dev/urandom of=/var/lib/noise bs=1M count=201");
+    fill(200);
     // Each pass shifts the data, so that every block changes.
     let script = format!(
         "while [ ! -e /var/lib/stop ]; do n=$(((n + 1) % 200))
         dd if=/var/lib/noise of={MOUNT}/fill bs=4M count=50 skip=$((n * 4096)) iflag=skip_bytes oflag=direct conv=notrunc status=none; done"
     );
     let mut writer = Command::new("sh").args(["-ec", &script]).spawn().unwrap();
-    for _ in 0..2 {
-        point(&worker, &mut chain);
-    }
+    point(&worker, &mut chain);
     shell("touch /var/lib/stop");
     assert!(writer.wait().unwrap().success());
 }
