@@ -159,9 +159,10 @@ Benchmarks (they need an idle machine; see ./x bench NAME --help):
                   figures of docs/results/network-policies.md.
 
   bench volumes [GIB]
-                  Measure PostgreSQL with this much data (default: 2) on a volume: its speed against a plain directory, the
-                  stalls and sizes of its backups, and a move against a restart. Needs root, and three times the data plus
-                  30 GB in TMPDIR; 15 minutes for 2 GiB, 45 for 20.
+                  Measure PostgreSQL with this much data (default: 2) on a volume: its first backup against the last release's,
+                  its conversion, the stalls and sizes of its restore points, a move against a restart, and up to 2 GiB its
+                  speed against a plain directory. Needs root, and in TMPDIR a file system with a journal and room for twice
+                  the data plus 15 GB. Prints the figures of docs/results/volumes.md.
 
   bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation and of a tenant's
                   list, time of a health sweep, and memory. About 2 minutes. Prints the first tables of docs/results/broker.md.
@@ -508,9 +509,13 @@ bench_policies() {
 }
 
 bench_volumes() {
-    prepare_cluster 'kubernetes postgres'
+    prepare_cluster 'kubernetes postgres last-release'
     build_shipped
-    export GATEHOUSE_PROVISIONER="$target/release/provisioner" GATEHOUSE_PROVISIONER_AGENT="$target/release/provisioner-agent"
+    build_release "$(last_release)" release
+    GATEHOUSE_LAST_RELEASE=$cache/release-$(last_release)-optimized
+    # These are not measured.
+    for program in router nodeguard gatehouse; do ln -sf "$cache/release-$(last_release)/$program" "$GATEHOUSE_LAST_RELEASE"; done
+    export GATEHOUSE_LAST_RELEASE GATEHOUSE_PROVISIONER="$target/release/provisioner" GATEHOUSE_PROVISIONER_AGENT="$target/release/provisioner-agent"
     exec_as_root "$target/debug/demo" volume-timing "$@"
 }
 

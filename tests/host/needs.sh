@@ -93,11 +93,11 @@ as_root_x() {
 
 # copy_libraries TARGET_DIRECTORY: copies the builds of other projects' crates, which cargo reuses where they fit.
 copy_libraries() {
-    mkdir -p "$1/debug/build" || return
-    for package in "$target"/debug/build/*; do
+    mkdir -p "$1/${2-debug}/build" || return
+    for package in "$target/${2-debug}"/build/*; do
         case ${package##*/} in
             gatehouse* | nodeguard | provisioner* | router) ;;
-            *) cp -a "$package" "$1/debug/build" || return ;;
+            *) cp -a "$package" "$1/${2-debug}/build" || return ;;
         esac
     done
 }
@@ -113,26 +113,30 @@ build_other_nodeguard() {
             --target-dir "$target/other"
 }
 
-# build_release COMMIT: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
+# build_release COMMIT [release]: builds it from the history, once. As above, this checkout's compiled libraries serve where they
+# still fit. With `release`, it builds only the provisioner and its agent, optimized, for a benchmark.
 build_release() (
-    release=$cache/release-$1 work=$target/release-$1
+    release=$cache/release-$1${2:+-optimized} work=$target/release-$1 profile=${2-debug}
     [ ! -x "$release/provisioner" ] || return 0
     git cat-file -e "$1^{commit}" || { echo "x: commit $1 is missing: run git fetch --unshallow"; return 1; }
     mkdir -p "$cache" && exec 5>"$release.lock" && flock 5 || return
     [ ! -d "$release" ] || return 0
     rm -rf "$work" "$release.partial"
-    mkdir -p "$work/source" "$release.partial" && copy_libraries "$work" || return
+    mkdir -p "$work/source" "$release.partial" && copy_libraries "$work" "$profile" || return
     git archive "$1" | tar --extract --directory "$work/source" && cd "$work/source" || return
-    set -- provisioner provisioner-agent router nodeguard gatehouse
+    case $profile in
+        debug) selection='--test planes_agree' && set -- provisioner provisioner-agent router nodeguard gatehouse ;;
+        *) selection=--release && set -- provisioner provisioner-agent ;;
+    esac
     # This checkout's profile and library versions replace the release's, so that the libraries fit. Cargo still selects an older
     # major version where the release's manifests require one. The test gives the libraries the same features.
     cp "$root/Cargo.lock" . || return
     sed -i '/^\[profile\.dev\]/,$d' Cargo.toml && sed -n '/^\[profile\.dev\]/,$p' "$root/Cargo.toml" >>Cargo.toml || return
     export CARGO_INCREMENTAL=0
-    # shellcheck disable=SC2046 # a list of words
-    quick_cargo build $(printf ' --bin %s' "$@") --test planes_agree --target-dir "$work" || return
+    # shellcheck disable=SC2046,SC2086 # lists of words
+    quick_cargo build $(printf ' --bin %s' "$@") $selection --target-dir "$work" || return
     for program; do
-        strip -o "$release.partial/$program" "$work/debug/$program" || return
+        strip -o "$release.partial/$program" "$work/$profile/$program" || return
     done
     mv "$release.partial" "$release" && rm -rf "$work"
 )

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::stat::{major, minor};
-use nix::sys::statfs::{XFS_SUPER_MAGIC, fstatfs};
+use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::BLOCK_BYTES;
@@ -31,7 +31,7 @@ const MIN_WRITE_THROUGH_KERNEL: [u32; 2] = [6, 1];
 pub struct LoopDevice {
     /// Its path in `/dev`.
     pub path: PathBuf,
-    /// Whether each write, discard and zeroing is durable when it completes, so that its file system needs no barriers.
+    /// Whether each request of ext4 is durable when it completes, so that it needs no barriers.
     pub is_write_through: bool,
     _open: File,
 }
@@ -142,8 +142,10 @@ fn sysfs_directory(device: u64) -> PathBuf {
     format!("/sys/dev/block/{}:{}", major(device), minor(device)).into()
 }
 
-/// Whether the file's file system makes every synchronous `fallocate` durable. Btrfs does not, and ext4 does not for the zeroing of
-/// whole blocks.
+/// Whether the file's file system makes a synchronous hole punch durable. Btrfs does not, and ext4 needs its journal for that.
+///
+/// ext4 does not do so for `FALLOC_FL_ZERO_RANGE`, but the loop driver uses that only for a request with `REQ_NOUNMAP`, which a
+/// volume's file system never sends (`sb_issue_zeroout` in `linux/blkdev.h`).
 fn supports_write_through(file: &File) -> bool {
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let version = kernel
@@ -152,9 +154,20 @@ fn supports_write_through(file: &File) -> bool {
     version.ge(MIN_WRITE_THROUGH_KERNEL)
         && fstatfs(file).is_ok_and(|host| {
             // A part of a larger block would be zeroed in the page cache.
-            host.filesystem_type() == XFS_SUPER_MAGIC
-                && host.block_size().unsigned_abs() <= BLOCK_BYTES
+            host.block_size().unsigned_abs() <= BLOCK_BYTES
+                && match host.filesystem_type() {
+                    EXT4_SUPER_MAGIC => has_journal(file).unwrap_or(false),
+                    other => other == XFS_SUPER_MAGIC,
+                }
         })
+}
+
+/// Whether the ext4 file system of this file has one.
+fn has_journal(file: &File) -> Option<bool> {
+    let disk = fs::read_link(sysfs_directory(file.metadata().ok()?.dev())).ok()?;
+    let attributes = Path::new("/sys/fs/ext4").join(disk.file_name()?);
+    let task = fs::read_to_string(attributes.join("journal_task")).ok()?;
+    Some(task.trim().parse::<u32>().is_ok())
 }
 
 /// As `chattr +S` does.

@@ -9,12 +9,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
-use daemon::files::Replacement;
+use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::{BLOCK_BYTES, BlockSet};
@@ -114,7 +112,8 @@ impl Index {
         match state.filter(is_intact) {
             Some(state) => index.state = state,
             None => {
-                File::open("/dev/urandom")?.read_exact(&mut index.state.key)?;
+                let filled = aws_lc_rs::rand::fill(&mut index.state.key).ok();
+                filled.context("cannot generate random bytes")?;
                 // The old snapshots go before their entries do.
                 index.state.unfinished = Some(MountId {
                     boot: String::new(),
@@ -201,9 +200,7 @@ impl Index {
     }
 
     fn save(&self) -> Result<()> {
-        let mut file = Replacement::begin_owners(&self.state_file)?;
-        file.write_all(&serde_json::to_vec(&self.state)?)?;
-        Ok(file.finish()?)
+        Ok(daemon::stored::write(&self.state_file, &self.state)?)
     }
 }
 

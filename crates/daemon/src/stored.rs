@@ -4,12 +4,15 @@
 //! rewritten in place, because backups are immutable.
 
 use std::fmt::Display;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 use std::sync::OnceLock;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+use crate::files::Replacement;
 
 /// What turns a record of one format into one of the next.
 pub enum Migration {
@@ -93,6 +96,16 @@ pub fn read_or_report<T: DeserializeOwned>(file: &Path, consequence: &str) -> Op
         }
     })
     .ok()
+}
+
+/// Replaces a private JSON file atomically and durably.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn write(file: &Path, value: &impl Serialize) -> io::Result<()> {
+    let mut replacement = Replacement::begin_owners(file)?;
+    replacement.write_all(&serde_json::to_vec(value)?)?;
+    replacement.finish()
 }
 
 /// Logs that stored data is unreadable, and that the program continues without it.

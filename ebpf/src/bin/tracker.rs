@@ -22,6 +22,7 @@ use ebpf_common::tracker::{
 /// Covers the largest discard that ext4 sends, which is one block group of 128 MiB.
 const MAX_WORDS: u64 = 512;
 
+// SAFETY: the object is linked with nothing else, so no other symbol has this name.
 #[unsafe(no_mangle)]
 static SETTINGS: Settings = [0; _];
 
@@ -97,6 +98,7 @@ fn setting(index: usize) -> u64 {
     unsafe { (&raw const SETTINGS[index]).read_volatile() }
 }
 
+// SAFETY: only the loader reads this section, and no other symbol has this name.
 #[unsafe(link_section = "license")]
 #[unsafe(no_mangle)]
 static LICENSE: [u8; 13] = *b"Dual MIT/GPL\0";

@@ -1,7 +1,7 @@
 //! A volume loses no synced write, discard or zeroing in a power cut, and its tracker loads, on Debian's kernels.
 //!
 //! The machine's disks are ext4 and XFS behind nbdkit's write-back cache, which passes data on only for a flush. A copy of a disk's
-//! file is therefore what a power cut would leave. On XFS the volume sends no flush.
+//! file is therefore what a power cut would leave. The volume sends no flush.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -21,7 +21,7 @@ const PREPARE: &str = r#"
     mkfs.xfs -q vdc
 "#;
 
-/// Prints the first letters of the file's two blocks, of the control's file, and of the image's last two blocks.
+/// Prints the first letters of the file's two blocks, of the control's file, and of the image's last three blocks.
 const INSPECT: &str = r#"
     cp --sparse=always "$0" cut; mkdir -p host; mount -o loop cut host
     cp host/images/data.0.img host/control.img .; umount host
@@ -30,18 +30,19 @@ const INSPECT: &str = r#"
         e2fsck -p $image.img >&2 || [ $? = 1 ] || [ $image = control ]
         debugfs -R 'cat file' $image.img >$image.file
     done
-    echo $(letter data.0.file 0) $(letter data.0.file 1) $(letter control.file 0) $(letter data.0.img 8190) $(letter data.0.img 8191)
+    echo $(letter data.0.file 0) $(letter data.0.file 1) $(letter control.file 0) $(letter data.0.img 8189) $(letter data.0.img 8190) $(letter data.0.img 8191)
 "#;
 
 /// What must be there after each cut. `?` is anything.
-const CUTS: [(&str, &str); 7] = [
-    ("control", "- - - - -"),
-    ("create", "a - ? - -"),
-    ("overwrite", "b - ? - -"),
-    ("append", "b c ? - -"),
-    ("write", "b c ? d d"),
-    ("discard", "b c ? - d"),
-    ("zero", "b c ? - -"),
+const CUTS: [(&str, &str); 8] = [
+    ("control", "- - - - - -"),
+    ("create", "a - ? - - -"),
+    ("overwrite", "b - ? - - -"),
+    ("append", "b c ? - - -"),
+    ("write", "b c ? d d d"),
+    ("discard", "b c ? d - d"),
+    ("unmap", "b c ? - - d"),
+    ("zero", "b c ? - - -"),
 ];
 
 const MACHINE: &str = "-nodefaults -display none -serial stdio -accel tcg -cpu qemu64,+rdrand -m 1G -no-reboot \
@@ -114,8 +115,11 @@ fn survive(release: &str, kernel: &str) {
         let matches = pairs.all(|(letter, wanted)| wanted == '?' || letter == wanted);
         assert!(name == step && matches, "after {step}: {found:#?}");
     }
-    assert!(log.contains("OPTIONS vdc rw,nodev,relatime,nobarrier"));
-    for text in [r#""is_incremental":true"#, r#""tracking_error":null"#] {
+    for text in [
+        " rw,nodev,relatime,nobarrier",
+        r#""is_incremental":true"#,
+        r#""tracking_error":null"#,
+    ] {
         assert_eq!(log.matches(text).count(), 2, "{text}");
     }
 }

@@ -17,9 +17,6 @@ capture() {
     sed -n 2p /tmp/stream
 }
 
-# A request to the device is followed by a flush only if the volume's file system sends flushes.
-commit() { case $options in *nobarrier*) ;; *) sync "$device" ;; esac; }
-
 # text LETTER: one block of it.
 text() { head -c 4096 /dev/zero | tr '\0' "$1"; }
 
@@ -38,8 +35,7 @@ for disk in vdb:commit=600 vdc:rw; do
     done
     name=$(capture null | sed 's/.*"name":\("[^"]*"\).*/\1/')
     device=$(findmnt -no SOURCE $MOUNT)
-    options=$(findmnt -no OPTIONS $MOUNT)
-    echo "OPTIONS ${disk%:*} $options"
+    echo "OPTIONS ${disk%:*} $(findmnt -no OPTIONS $MOUNT)"
     # The same without flushes, but with an ordinary loop device.
     mount -o loop,nobarrier,noinit_itable $ROOT/control.img $ROOT/control
     losetup --direct-io=on "$(findmnt -no SOURCE $ROOT/control)"
@@ -54,12 +50,17 @@ for disk in vdb:commit=600 vdc:rw; do
     text c | dd of=$MOUNT/file bs=4k seek=1 conv=notrunc oflag=direct,dsync iflag=fullblock status=none
     cut append
     # The file system leaves its last blocks free.
-    for block in 8190 8191; do text d | dd of="$device" bs=4k seek=$block oflag=direct iflag=fullblock status=none; done
-    commit && cut write
+    for block in 8189 8190 8191; do text d | dd of="$device" bs=4k seek=$block oflag=direct iflag=fullblock status=none; done
+    cut write
     blkdiscard --force --offset $((8190 * 4096)) --length 4096 "$device" 2>/dev/null
-    commit && cut discard
+    cut discard
+    # The zeroing request that a volume's file system sends.
+    fallocate --punch-hole --offset $((8189 * 4096)) --length 4096 "$device"
+    cut unmap
+    # The one that only a program on the device itself can send. On ext4, it needs the flush that the device still honours.
     blkdiscard --force --zeroout --offset $((8191 * 4096)) --length 4096 "$device" 2>/dev/null
-    commit && cut zero
+    [ "${disk%:*}" = vdc ] || sync "$device"
+    cut zero
 
     echo "INCREMENT $(capture "$name")"
     umount $MOUNT $ROOT/control $ROOT/trackers

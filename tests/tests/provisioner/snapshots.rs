@@ -188,6 +188,21 @@ fn a_chain_of_btrfs_streams_is_restored_without_btrfs() {
 }
 
 #[test]
+fn a_container_that_the_last_release_has_shrunk_is_mounted_whole_and_restricted() {
+    let mut worker = Worker::start(32);
+    let container = format!("{ROOT}/containers/data.1");
+    shell(&format!(
+        "cd {ROOT}/images; truncate -s 1280M data.1.btrfs; mkfs.btrfs -q --mixed data.1.btrfs; mount -o loop data.1.btrfs /mnt
+        btrfs subvolume create /mnt/live; mkfs.ext4 -q -b4096 /mnt/live/volume.img 32M; btrfs filesystem resize 500M /mnt; umount /mnt"
+    ));
+    worker.copy = 1;
+    worker.mount_volume();
+    let mount = shell(&format!("findmnt -bno SIZE,OPTIONS {container}"));
+    let expected = format!("{} rw,nosuid,nodev,noexec,noatime,", 1280 << 20);
+    assert!(mount.trim().starts_with(&expected), "{mount}");
+}
+
+#[test]
 fn the_manuals_script_reads_a_chain_without_gatehouse() {
     let manual = include_str!("../../../docs/design/volumes.md");
     let script = manual.split_once("```python\n").unwrap().1;

@@ -5,10 +5,10 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use blocks::device::LoopDevice;
-use deletion::{Asset, CopyLocation, Deletion, Reason};
+use deletion::{Asset, Deletion};
 use nix::mount::{MntFlags, umount, umount2};
 
+use super::disk::{ORIGINAL_EXISTS, Space};
 use super::mounts::{LIVE_IMAGE, Mounts};
 use super::volume::{Image, ROOT};
 use super::{snapshot, system};
@@ -32,11 +32,15 @@ impl Container {
         let container = Self::at(&image.stem());
         if !Mounts::read()?.containers.contains(&image.stem()) {
             // Discarding would give reserved blocks back.
-            let mount = |it: &_| system::mount(it, &container.root, "btrfs", "nodatacow,nodiscard");
-            match system::device(&image.path())? {
-                Some(device) => mount(device.as_ref())?,
-                None => mount(&LoopDevice::attach(image.path().as_ref())?.path)?,
+            const OPTIONS: &str = "-oloop,nodev,nosuid,noexec,noatime,nodatacow,nodiscard";
+            system::create_directory(&container.root)?;
+            system::run(&["mount", "-tbtrfs", OPTIONS, &image.path(), &container.root])?;
+            if let Some(device) = system::device(&image.path())? {
+                // It avoids a second page cache, where the worker's file system supports it.
+                let _ = system::run(&["losetup", "--direct-io=on", &device]);
             }
+            // 0.3.0 shrinks a container on a full disk. One that takes no writes must still be readable.
+            let _ = container.expand(image);
         }
         Ok(container)
     }
@@ -94,17 +98,18 @@ impl Container {
         system::unless_missing(fs::remove_file(marker))
     }
 
-    /// Frees the space that the snapshots of 0.3.0 hold. No backup builds on them.
-    pub(super) fn delete_snapshots(&self, image: &Image) -> Result<()> {
+    /// Deletes the snapshots of 0.3.0, on which no backup builds, and undoes its shrinking once the disk has room.
+    pub(super) fn maintain(&self, image: &Image) -> Result<()> {
         let names = system::names(&self.root)?;
         for name in names.iter().filter(|it| snapshot::is_valid(it)) {
-            let (path, reason) = (
-                self.path(name),
-                Reason::VerifiedCopy(CopyLocation::Original),
-            );
-            Deletion::decide(Asset::WorkerSnapshot, &path, reason)?.consume(&path)?;
+            let path = self.path(name);
+            Deletion::decide(Asset::WorkerSnapshot, &path, ORIGINAL_EXISTS)?.consume(&path)?;
             btrfs(&["subvolume", "delete", &path])?;
-            // 0.3.0 has shrunk a container on a full disk.
+        }
+        let usage = nix::sys::statvfs::statvfs(&*self.image())?;
+        let is_shrunk =
+            usage.blocks() * usage.fragment_size() + (1 << 20) < file_length(image.bytes);
+        if is_shrunk && !Space::read()?.is_full() {
             self.expand(image)?;
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -10,6 +11,7 @@ use blocks::BLOCK_BYTES;
 use blocks::device::LoopDevice;
 use deletion::{Asset, CopyLocation, Deletion, Expiry, Reason};
 use nix::fcntl::{FallocateFlags, fallocate};
+use nix::mount::MsFlags;
 use nix::sys::statvfs::statvfs;
 
 use super::container::{self, Container};
@@ -321,16 +323,25 @@ fn has_unused_end(file: &str) -> Result<bool> {
 }
 
 pub(super) fn mount(file: &str, target: &str) -> Result<()> {
-    // Zeroing inode tables would punch holes into the file.
-    const OPTIONS: &str = "noinit_itable,errors=remount-ro";
+    system::create_directory(target)?;
+    let mount = |device: &Path, barrier: u8| {
+        // Zeroing inode tables would punch holes into the file.
+        let options = format!("noinit_itable,errors=remount-ro,barrier={barrier}");
+        nix::mount::mount(
+            Some(device),
+            target,
+            Some("ext4"),
+            MsFlags::MS_NODEV,
+            Some(&*options),
+        )
+        .with_context(|| format!("cannot mount {target}: see `dmesg`"))
+    };
     // A second device would give a file system that is still mounted elsewhere a second set of caches.
     if let Some(device) = system::device(file)? {
-        return system::mount(device.as_ref(), target, "ext4", OPTIONS);
+        return mount(device.as_ref(), 1);
     }
     let device = LoopDevice::attach(file.as_ref())?;
-    let barrier = u8::from(!device.is_write_through);
-    let options = format!("{OPTIONS},barrier={barrier}");
-    system::mount(&device.path, target, "ext4", &options)
+    mount(&device.path, u8::from(!device.is_write_through))
 }
 
 /// Unmounts the copy that is in service, and its container.

@@ -81,7 +81,7 @@ fn prepare(request: &Capture) -> Result<(Vec<Source<'_>>, Vec<Captured>, Vec<Pau
             false => spool(&mut sources)?,
         };
         let room = (!request.is_stopped).then(|| inventory.room / sources.len().max(1) as u64);
-        sources.iter_mut().try_for_each(|it| it.fix(room))?;
+        sources.iter_mut().try_for_each(|it| it.seal(room))?;
         if !sources.iter().any(Source::is_direct) {
             pauses.drain(..).try_for_each(Pause::end)?;
             sources.iter_mut().for_each(Source::unlock);

@@ -11,6 +11,7 @@ use anyhow::Result;
 use blocks::History;
 use blocks::device::Attachment;
 
+use super::snapshot::Progress;
 use super::system::{names, unless_missing};
 use super::volume::{Image, ROOT, mount_point};
 
@@ -25,9 +26,17 @@ pub(super) fn of(image: &Image, device: Option<&Attachment>, owner: &str) -> His
     }
 }
 
-/// The file that says which snapshot a staged copy has. It goes with the indexes.
-pub(super) fn progress_file(image: &Image) -> String {
-    format!("{}/progress.json", directory(&image.stem()))
+/// Which snapshot a staged copy has. That file is removed with the indexes.
+pub(super) fn read_progress(image: &Image) -> Option<Progress> {
+    daemon::stored::read_or_report(progress_file(image).as_ref(), "the transfer starts again")
+}
+
+pub(super) fn write_progress(image: &Image, progress: &Progress) -> Result<()> {
+    fs::create_dir_all(directory(&image.stem()))?;
+    Ok(daemon::stored::write(
+        progress_file(image).as_ref(),
+        progress,
+    )?)
 }
 
 pub(super) fn remove(image: &Image) -> Result<()> {
@@ -64,6 +73,10 @@ pub(super) fn expire(list: impl FnOnce() -> Result<Vec<Image>>, now: SystemTime)
         }
     }
     Ok(())
+}
+
+fn progress_file(image: &Image) -> String {
+    format!("{}/progress.json", directory(&image.stem()))
 }
 
 fn directory(stem: &str) -> String {

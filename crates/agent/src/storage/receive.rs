@@ -3,14 +3,12 @@
 //! The progress file names the last snapshot that is complete and on disk, and one that was begun after it. The image differs from
 //! the former only in blocks that the latter has. It can therefore take the same stream again, or any later one of the same index.
 
-use std::fs::{self, File};
-use std::io::{BufRead, Write as _};
-use std::path::Path;
+use std::fs::File;
+use std::io::BufRead;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use blocks::diff::Change;
 use blocks::{ImageWriter, btrfs, diff};
-use daemon::files::Replacement;
 
 use super::disk::{self, ORIGINAL_EXISTS, Space};
 use super::snapshot::{self, Progress, Receive, StreamFormat};
@@ -30,7 +28,7 @@ pub(super) fn progress(volume: &str, current: Option<u64>) -> Result<Option<Prog
         return Ok(None);
     };
     let _lock = disk::lock(&image.path())?;
-    Ok(read_progress(&image))
+    Ok(history::read_progress(&image))
 }
 
 pub(super) fn run(request: &Receive, input: impl BufRead) -> Result<()> {
@@ -52,7 +50,7 @@ fn apply(request: &Receive, image: &Image, input: impl BufRead) -> Result<()> {
         received: request.parent.clone(),
         interrupted: Some(request.snapshot.name.clone()),
     };
-    write_progress(image, &progress)?;
+    history::write_progress(image, &progress)?;
     let file = File::options().write(true).open(image.path())?;
     let (mut writer, mut count) = (ImageWriter::new(&file)?, 0_u32);
     let is_thin = disk::is_replacement(image)?;
@@ -64,13 +62,15 @@ fn apply(request: &Receive, image: &Image, input: impl BufRead) -> Result<()> {
         );
         writer.apply(change)
     };
-    stream::receive(input, |data| match request.snapshot.format {
-        StreamFormat::Diff => diff::apply(data, write),
-        StreamFormat::Btrfs => btrfs::apply(data, write),
+    stream::receive(input, |data| {
+        match StreamFormat::of(&request.snapshot.name) {
+            StreamFormat::Diff => diff::apply(data, write),
+            StreamFormat::Btrfs => btrfs::apply(data, write),
+        }
     })?;
     writer.finish()?;
     progress.received = progress.interrupted.take();
-    write_progress(image, &progress)
+    history::write_progress(image, &progress)
 }
 
 /// Locks the staged copy. A transfer that starts from nothing gets an empty one.
@@ -97,7 +97,7 @@ fn open(request: &Receive) -> Result<(Image, File)> {
     }
     let lock = disk::lock(&image.path()).context("the earlier snapshots are missing")?;
     ensure!(
-        read_progress(&image).and_then(|it| it.received) == request.parent,
+        history::read_progress(&image).and_then(|it| it.received) == request.parent,
         "the staged copy has another snapshot than the stream builds on: try again"
     );
     let length = lock.metadata()?.len();
@@ -109,20 +109,4 @@ fn open(request: &Receive) -> Result<(Image, File)> {
         disk::allocate_staged(&image, request.bytes)?;
     }
     Ok((image, lock))
-}
-
-fn read_progress(image: &Image) -> Option<Progress> {
-    let file = history::progress_file(image);
-    daemon::stored::read_or_report(file.as_ref(), "the transfer starts again")
-}
-
-fn write_progress(image: &Image, progress: &Progress) -> Result<()> {
-    let path = history::progress_file(image);
-    Path::new(&path)
-        .parent()
-        .map(fs::create_dir_all)
-        .transpose()?;
-    let mut file = Replacement::begin_owners(path.as_ref())?;
-    file.write_all(&serde_json::to_vec(progress)?)?;
-    Ok(file.finish()?)
 }

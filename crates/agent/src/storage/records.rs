@@ -1,7 +1,6 @@
 //! The files in which a worker remembers the claim of each image.
 
 use std::fs;
-use std::io::Write as _;
 
 use anyhow::Result;
 
@@ -15,11 +14,7 @@ pub(super) fn read(image: &Image) -> Option<Box<ClaimRecord>> {
 
 pub(super) fn write(image: &Image, claim: &ClaimRecord) -> Result<()> {
     system::create_directory(&directory())?;
-    let mut file = tempfile::NamedTempFile::new_in(directory())?;
-    file.write_all(&serde_json::to_vec(claim)?)?;
-    file.as_file().sync_all()?;
-    file.persist(path(image))?;
-    Ok(fs::File::open(directory())?.sync_all()?)
+    Ok(daemon::stored::write(path(image).as_ref(), claim)?)
 }
 
 pub(super) fn remove(image: &Image) -> Result<()> {

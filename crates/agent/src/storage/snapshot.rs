@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::volume::{Location, is_name};
 
+const DIFF_SUFFIX: &str = "-diff";
+
 /// Captures some volumes of a worker at one instant. The response is a [`Captured`] for each, and then each one's data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Capture {
@@ -71,11 +73,11 @@ pub struct Captured {
 }
 
 /// How a snapshot's stream is encoded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+///
+/// The snapshot's name says which, because after a rollback, 0.3.0 rewrites records without the fields that it does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamFormat {
-    /// See [`blocks::btrfs`]. The records of 0.3.0 name no format.
-    #[default]
+    /// See [`blocks::btrfs`].
     Btrfs,
     /// See [`blocks::diff`].
     Diff,
@@ -84,15 +86,12 @@ pub enum StreamFormat {
 /// A snapshot of an image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// `OWNER.MILLISECONDS.RANDOM`
+    /// `OWNER.MILLISECONDS.RANDOM`, and `-diff` for that format.
     pub name: String,
     /// The size of the image.
     pub size: u64,
     /// Whether its stream has only the changes since [`Request::parent`].
     pub is_incremental: bool,
-    /// That of its stream.
-    #[serde(default)]
-    pub format: StreamFormat,
 }
 
 /// Adds a snapshot to a staged copy, which is created if necessary. The last one becomes the volume's data.
@@ -121,6 +120,17 @@ pub struct Progress {
     pub received: Option<String>,
     /// A later snapshot, of which the copy may have a part.
     pub interrupted: Option<String>,
+}
+
+impl StreamFormat {
+    /// That of the snapshot with this name.
+    #[must_use]
+    pub fn of(name: &str) -> Self {
+        match name.ends_with(DIFF_SUFFIX) {
+            true => Self::Diff,
+            false => Self::Btrfs,
+        }
+    }
 }
 
 impl Capture {
@@ -155,7 +165,7 @@ pub fn is_valid(name: &str) -> bool {
 }
 
 pub(super) fn name(owner: &str, now: SystemTime, random: u32) -> String {
-    format!("{owner}.{}.{random:08x}", unix_millis(now))
+    format!("{owner}.{}.{random:08x}{DIFF_SUFFIX}", unix_millis(now))
 }
 
 #[cfg(test)]

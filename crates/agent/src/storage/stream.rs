@@ -9,6 +9,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::snapshot::StreamFormat;
+
 /// A good size for buffers.
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// Distinguishes a result from what a login script prints.
@@ -101,6 +103,22 @@ pub fn copy(
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error.into()),
         }
+    }
+}
+
+/// As [`copy`], but counts what a stream of this format expands to. `None` stands for a tar archive.
+///
+/// # Errors
+/// As [`copy`], or if a diff does not declare its size.
+pub fn relay(
+    format: Option<StreamFormat>,
+    input: impl Read,
+    output: impl Write,
+    check: impl FnMut(u64) -> Result<()>,
+) -> Result<u64> {
+    match format {
+        Some(StreamFormat::Diff) => blocks::diff::relay(input, output, check),
+        Some(StreamFormat::Btrfs) | None => copy(input, output, check),
     }
 }
 

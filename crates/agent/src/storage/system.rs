@@ -4,13 +4,11 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
-use nix::mount::MsFlags;
 
 use crate::host::run::{self, SYSTEM_PATH};
 
@@ -82,13 +80,6 @@ fn piped<T>(
         "{program} failed with {status}: {complaint}"
     );
     value
-}
-
-pub(super) fn mount(device: &Path, target: &str, kind: &str, options: &str) -> Result<()> {
-    create_directory(target)?;
-    let flags = MsFlags::MS_NODEV;
-    nix::mount::mount(Some(device), target, Some(kind), flags, Some(options))
-        .with_context(|| format!("cannot mount {target}: see `dmesg`"))
 }
 
 /// A file's loop device.

@@ -2,6 +2,7 @@
 
 mod addons;
 mod addresses;
+mod conversion;
 mod edits;
 mod etcd;
 mod harmless;

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use agent::storage::snapshot::{self, Capture, Captured, Goal, Request, StreamFormat};
 use agent::storage::stream;
 use anyhow::{Result, bail, ensure};
-use blocks::diff;
 use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
 use indicatif::HumanBytes;
 
@@ -226,19 +225,18 @@ impl<'a> Reader<'a> {
         fault: &mut Option<Fault>,
     ) -> Result<Entry> {
         let increment = snapshot.as_ref().filter(|it| it.is_incremental);
+        let format = snapshot.as_ref().map(|it| StreamFormat::of(&it.name));
+        let parent_format = chain.links.last().map(|it| StreamFormat::of(&it.name));
         ensure!(
             snapshot.iter().all(|it| snapshot::is_valid(&it.name))
-                && increment
-                    .is_none_or(|it| Some(it.format) == chain.links.last().map(|it| it.format)),
+                && (increment.is_none() || format == parent_format),
             MISMATCH
         );
         *fault = (increment.is_none() && bytes > self.budget).then_some(Fault::TooLarge);
         ensure!(fault.is_none(), "it is too large");
-        let format = snapshot.as_ref().map(|it| it.format);
-        let is_diff = format == Some(StreamFormat::Diff);
-        let expected = match is_diff {
-            true => stream_bytes,
-            false => increment.map_or(bytes, |it| it.size),
+        let expected = match format {
+            Some(StreamFormat::Diff) => stream_bytes,
+            _ => increment.map_or(bytes, |it| it.size),
         };
         let what = format!("backing up {}", source.claim);
         let (mut progress, mut read) = (self.workers.progress(&source.node, &what, expected), 0);
@@ -253,11 +251,10 @@ impl<'a> Reader<'a> {
         let stored = repository
             .store
             .write(&source.claim, format, &mut |output| {
-                let copy = |input: &mut dyn std::io::Read| match is_diff {
-                    true => diff::relay(input, output, &mut check),
-                    false => stream::copy(input, output, &mut check),
-                };
-                digest = stream::receive(&mut *input, copy)?.1;
+                digest = stream::receive(&mut *input, |it| {
+                    stream::relay(format, it, output, &mut check)
+                })?
+                .1;
                 Ok(())
             });
         self.budget = self.budget.saturating_sub(read);
@@ -296,7 +293,6 @@ impl<'a> Reader<'a> {
                 digest: entry.digest.clone(),
                 name: snapshot.name,
                 bytes: read,
-                format: snapshot.format,
                 is_anchor: chain.is_anchor,
             });
             entry.links.clone_from(&chain.links);

@@ -79,9 +79,6 @@ pub(crate) struct Link {
     pub name: String,
     /// What the stream expands to.
     pub bytes: u64,
-    /// The same for all links of a chain.
-    #[serde(default, skip_serializing_if = "is_btrfs")]
-    pub format: StreamFormat,
     /// Whether it follows the anchor before it, so that the links between the two can expire. A full stream is an anchor.
     pub is_anchor: bool,
 }
@@ -141,7 +138,7 @@ impl Content for Entry {
     }
 
     fn format(&self) -> Option<StreamFormat> {
-        Some(self.links.first()?.format)
+        Some(StreamFormat::of(&self.links.first()?.name))
     }
 }
 
@@ -284,10 +281,6 @@ impl Source {
             false => self.capacity,
         }
     }
-}
-
-fn is_btrfs(format: &StreamFormat) -> bool {
-    *format == StreamFormat::Btrfs
 }
 
 /// Converts a time of RFC 3339 to seconds since 1970.

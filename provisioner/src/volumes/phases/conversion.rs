@@ -4,6 +4,8 @@
 //! A failure must not hold up an upgrade, or restart the pods in every maintenance window. It is therefore recorded on the volume,
 //! which stays in service until its owner converts it.
 
+use std::cell::LazyCell;
+
 use agent::storage::volume::{CONVERSION_ERROR, HELD, Volume};
 use anyhow::Result;
 use serde_json::json;
@@ -22,12 +24,15 @@ pub(crate) fn plan(phase: Phase, view: &View<'_>, plan: &mut Plan) {
         return;
     }
     for seen in view.workers() {
-        let (host, inventory) = (&seen.host.name, seen.inventory().unwrap_or_default());
+        let (host, inventory) = (
+            &seen.host.name,
+            LazyCell::new(|| seen.inventory().unwrap_or_default()),
+        );
         let is_due = |it: &&Volume| {
             it.node == *host
-                && inventory.is_in_container(&it.location)
                 && it.annotation(CONVERSION_ERROR).is_none()
                 && !it.awaits_switch()
+                && inventory.is_in_container(&it.location)
         };
         let due = placement::volumes(view).filter(is_due);
         let transfers = Vec::from_iter(due.map(|it| Transfer::new(it, Origin::Worker)));

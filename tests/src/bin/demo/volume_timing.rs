@@ -1,4 +1,4 @@
-//! `./x bench volumes`: PostgreSQL on a volume, while it is backed up and moved. All on one real cluster.
+//! `./x bench volumes`: PostgreSQL on a volume, while it is backed up and moved. All on one real cluster, which starts with the last release.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,6 +18,8 @@ use crate::broker::timing::spread;
 use crate::report::Report;
 
 const ROUNDS: usize = 5;
+/// A larger database gets one round of what copies it whole, and no twin in a directory.
+const SMALL_GIB: u64 = 2;
 const WORKERS: [&str; 2] = ["w1", "w2"];
 const STORAGE: &str = "/var/lib/gatehouse-storage";
 const POINT: &str = "volume backup --directory backups";
@@ -35,6 +37,8 @@ struct Bench<'a> {
     site: Site,
     person: Person,
     report: &'a Report,
+    /// Of what copies the whole volume.
+    rounds: usize,
 }
 
 /// One run of the provisioner.
@@ -57,37 +61,35 @@ pub(crate) fn measure(report: &Report, gibibytes: u64) -> Result<()> {
         host.add_volume(STORAGE)?;
         host.boot()?;
     }
+    let released = std::env::var_os("GATEHOUSE_LAST_RELEASE").context("run ./x bench volumes")?;
+    site.use_release(released.as_ref())?;
     site.make_backup_key()?;
     site.write_cluster(&ClusterPlan::new(1, 2))?;
     site.apply()?;
     site.load_postgres(&WORKERS)?;
-    let bench = Bench {
+    let mut bench = Bench {
         person: site.person("acme-7", Release::Newer)?,
         site,
         report,
+        rounds: if gibibytes <= SMALL_GIB { ROUNDS } else { 1 },
     };
-    thread::scope(|scope| {
-        let plain = scope.spawn(|| bench.install("plain", false, gibibytes));
-        bench.install("db", true, gibibytes)?;
-        plain.join().expect("it does not panic")
-    })?;
-    bench.line(&format!(
-        "{} in the volume",
-        bench.person.in_pod("db-0", "du -sh /data | cut -f1")?
-    ));
-    bench.writing(true, || {
-        bench.back_up(
-            "first backup",
-            "backup create --recipients backup.pub --directory backups",
-        )
-    })?;
+    bench.install("db", true, gibibytes)?;
+    let before = bench.first_backups("released")?;
+    bench.upgrade(&bundle)?;
+    let after = bench.first_backups("backups")?;
+    bench.ratio(
+        "seconds of a first backup: now, last release",
+        &after,
+        &before,
+    );
     bench.writing(true, || bench.increments())?;
-    bench.pgbench()?;
-    bench
-        .person
-        .kubectl(&["delete", "statefulset", "plain", "--cascade=foreground"])?;
-    bench.scattered_change()?;
-    bench.moves(gibibytes)
+    bench.scattered_change(&after)?;
+    bench.moves()?;
+    if gibibytes <= SMALL_GIB {
+        bench.install("plain", false, gibibytes)?;
+        bench.pgbench()?;
+    }
+    Ok(())
 }
 
 impl Bench<'_> {
@@ -120,6 +122,37 @@ impl Bench<'_> {
         self.slowly(&pod, &script)
     }
 
+    /// Upgrades the cluster to this build, which converts the volume.
+    fn upgrade(&mut self, bundle: &Bundle) -> Result<()> {
+        self.site.program = None;
+        bundle.folder().clone_into(&mut self.site.bundle);
+        self.site.write_cluster(&ClusterPlan::new(1, 2))?;
+        self.writing(true, || {
+            let gap = self.longest_gap(|| self.run("apply --yes").map(drop))?;
+            self.line(&format!("upgrade and conversion: longest stall {gap:.2} s"));
+            Ok(())
+        })?;
+        let script = "du -sh /data | cut -f1; grep ' /data ' /proc/mounts";
+        self.line(&format!(
+            "the volume: {}",
+            self.person.in_pod("db-0", script)?
+        ));
+        Ok(())
+    }
+
+    /// Each goes to a new repository in this directory, and the last one stays. Returns their seconds.
+    fn first_backups(&self, directory: &str) -> Result<Vec<f64>> {
+        let command = format!("backup create --recipients backup.pub --directory {directory}");
+        let path = self.site.home.join(directory);
+        let back_up = |_| {
+            if path.exists() {
+                harness::folder::remove(&path)?;
+            }
+            self.back_up(&format!("first backup in {directory}"), &command)
+        };
+        self.writing(true, || (0..self.rounds).map(back_up).collect())
+    }
+
     /// Runs a script that may take longer than kubectl waits.
     fn slowly(&self, pod: &str, script: &str) -> Result<()> {
         self.person.in_pod(pod, &format!("rm -f /tmp/done; (set +e; (set -e; {script}) >/tmp/log 2>&1; echo $? >/tmp/done) >/dev/null 2>&1 &"))?;
@@ -137,7 +170,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn writing(&self, has_load: bool, action: impl FnOnce() -> Result<()>) -> Result<()> {
+    fn writing<T>(&self, has_load: bool, action: impl FnOnce() -> Result<T>) -> Result<T> {
         self.person.in_pod(
             "db-0",
             if has_load {
@@ -146,10 +179,10 @@ impl Bench<'_> {
                 "touch /data/beats"
             },
         )?;
-        action()?;
+        let value = action()?;
         self.person
-            .in_pod("db-0", "rm -f /data/beats /data/load; killall pgbench")
-            .map(drop)
+            .in_pod("db-0", "rm -f /data/beats /data/load; killall pgbench")?;
+        Ok(value)
     }
 
     /// The longest time, in seconds, without a commit while `action` runs.
@@ -162,24 +195,26 @@ impl Bench<'_> {
         Ok(self.person.in_pod("db-0", GAP)?.parse()?)
     }
 
-    fn back_up(&self, title: &str, command: &str) -> Result<()> {
-        let mut summary = String::new();
+    /// Returns its seconds.
+    fn back_up(&self, title: &str, command: &str) -> Result<f64> {
+        let (mut summary, mut seconds) = (String::new(), 0.0);
         let gap = self.longest_gap(|| {
             let run = self.run(command)?;
-            let amounts = run
+            let links = run
                 .log
                 .lines()
-                .find_map(|it| it.split_once("backed up default/data-db-0: "))
-                .context(run.log.clone())?
-                .1;
+                .filter_map(|it| it.split_once("backed up default/data-db-0: "));
+            let amounts = Vec::from_iter(links.map(|it| it.1)).join(", then ");
+            ensure!(!amounts.is_empty(), "{}", run.log);
+            seconds = run.seconds;
             summary = format!(
-                "{amounts}; {:.1} s, {:.1} s of CPU; MiB of memory: {:?}",
-                run.seconds, run.cpu_seconds, run.memory
+                "{amounts}; {seconds:.1} s, {:.1} s of CPU; MiB of memory: {:?}",
+                run.cpu_seconds, run.memory
             );
             Ok(())
         })?;
         self.line(&format!("{title}: longest stall {gap:.2} s; {summary}"));
-        Ok(())
+        Ok(seconds)
     }
 
     fn increments(&self) -> Result<()> {
@@ -196,43 +231,43 @@ impl Bench<'_> {
         Ok(())
     }
 
+    /// The broker's work for a point shares the machine, so the directory's runs have a point of the idle volume too.
     fn pgbench(&self) -> Result<()> {
-        let rate = |pod: &str, clients: u32| -> Result<f64> {
-            let script = format!("pgbench -n -c{clients} -T8 | awk '/^tps/ {{ print $3 }}'");
+        let rate = |is_ours: bool, clients: u32, seconds: u32| -> Result<f64> {
+            let pod = if is_ours { "db-0" } else { "plain-0" };
+            let script =
+                format!("pgbench -n -c{clients} -T{seconds} | awk '/^tps/ {{ print $3 }}'");
             Ok(self.person.in_pod(pod, &script)?.parse()?)
         };
         for clients in [1, 16] {
-            self.compare(
-                &format!("pgbench, {clients} clients, transactions/s: volume, directory"),
-                ROUNDS,
-                |is_ours| match is_ours {
-                    true => self.run(POINT).and_then(|_| rate("db-0", clients)),
-                    false => rate("plain-0", clients),
-                },
-            )?;
+            let title = |when: &str| {
+                format!("pgbench, {clients} clients, {when}, transactions/s: volume, directory")
+            };
+            self.compare(&title("between points"), ROUNDS, |is_ours| {
+                rate(is_ours, clients, 5)
+            })?;
+            self.compare(&title("with a point in 15 s"), ROUNDS, |is_ours| {
+                self.run(POINT)?;
+                thread::scope(|scope| {
+                    let during = scope.spawn(|| rate(is_ours, clients, 15));
+                    thread::sleep(Duration::from_secs(5));
+                    self.run(POINT)?;
+                    during.join().expect("it does not panic")
+                })
+            })?;
         }
-        let (run, during) = thread::scope(|scope| {
-            let during = scope.spawn(|| rate("db-0", 16));
-            (self.run(POINT), during.join().expect("it does not panic"))
-        });
-        self.line(&format!(
-            "pgbench, 16 clients, during an increment of {:.1} s: {:.0}",
-            run?.seconds, during?
-        ));
         Ok(())
     }
 
-    fn moves(&self, gibibytes: u64) -> Result<()> {
+    fn moves(&self) -> Result<()> {
         let node = || {
             self.person
                 .kubectl(&["get", "pod", "db-0", "-o=jsonpath={.spec.nodeName}"])
         };
         self.writing(true, || {
-            // A move of the large volume takes minutes.
-            let rounds = if gibibytes <= 2 { ROUNDS } else { 1 };
             self.compare(
                 "seconds without a commit: move, restart",
-                rounds,
+                self.rounds,
                 |is_ours| {
                     self.longest_gap(|| {
                         if !is_ours {
@@ -252,7 +287,7 @@ impl Bench<'_> {
     }
 
     /// It ruins the large table until the pages are put back, so only the beats are written.
-    fn scattered_change(&self) -> Result<()> {
+    fn scattered_change(&self, first_backups: &[f64]) -> Result<()> {
         let each_page = |command: &str| {
             let script = format!(
                 "n=0; for file in $(find /data/pg/base -size +100000k | sort); do for page in $(seq 0 100 $(($(stat -c %s $file) / 8192 - 1))); do
@@ -270,7 +305,12 @@ impl Bench<'_> {
         self.writing(false, || {
             self.run(POINT)?;
             each_page("dd if=$file bs=8k count=1 skip=$page >/tmp/page$n; dd if=/dev/urandom")?;
-            self.back_up("every 100th page of 8 KiB changed", POINT)?;
+            let seconds = self.back_up("every 100th page of 8 KiB changed", POINT)?;
+            self.ratio(
+                "seconds of that increment, of a first backup",
+                &vec![seconds; first_backups.len()],
+                first_backups,
+            );
             each_page("dd if=/tmp/page$n")
         })?;
         set("reset autovacuum")
@@ -293,18 +333,21 @@ impl Bench<'_> {
                 if is_ours { &mut ours } else { &mut baseline }.push(measure(is_ours)?);
             }
         }
+        self.ratio(title, &ours, &baseline);
+        Ok(())
+    }
+
+    fn ratio(&self, title: &str, ours: &[f64], baseline: &[f64]) {
         let ratios = ours
             .iter()
-            .zip(&baseline)
-            .map(|(ours, baseline)| ours / baseline)
-            .collect();
-        self.report.line(&format!(
+            .zip(baseline)
+            .map(|(ours, baseline)| ours / baseline);
+        self.line(&format!(
             "{title}: {}, {}; ratio {}",
-            spread(ours),
-            spread(baseline),
-            spread(ratios)
+            spread(ours.to_vec()),
+            spread(baseline.to_vec()),
+            spread(ratios.collect())
         ));
-        Ok(())
     }
 
     /// Runs the provisioner, which must succeed.

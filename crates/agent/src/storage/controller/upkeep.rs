@@ -47,7 +47,7 @@ fn thaw_and_expire() -> Result<()> {
             );
         }
         if image.is_in_container {
-            result = result.and(Container::at(&image.stem()).delete_snapshots(image));
+            result = result.and(Container::at(&image.stem()).maintain(image));
         }
     }
     let images = || Ok(disk::inventory()?.images);

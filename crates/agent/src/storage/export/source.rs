@@ -11,7 +11,7 @@ use blocks::{Scanner, Settlement, diff};
 use super::directory;
 use crate::storage::disk::{self, Space};
 use crate::storage::pause::Pause;
-use crate::storage::snapshot::{self, Captured, Request, Snapshot, StreamFormat};
+use crate::storage::snapshot::{self, Captured, Request, Snapshot};
 use crate::storage::volume::{self, Image, Inventory, Location, ROOT, Store, mount_point};
 use crate::storage::{history, stream};
 
@@ -33,8 +33,8 @@ pub(super) struct Source<'a> {
     scanner: Option<Scanner>,
     /// The data that has been copied on the worker.
     spool: Option<File>,
-    /// Whether [`Source::fix`] has run. A draft has no data of a static volume.
-    is_fixed: bool,
+    /// Whether [`Source::seal`] has run. A draft has no data of a static volume.
+    is_sealed: bool,
     captured: Captured,
 }
 
@@ -56,7 +56,7 @@ impl<'a> Source<'a> {
             lock: None,
             scanner: None,
             spool: None,
-            is_fixed: false,
+            is_sealed: false,
             captured: Captured::default(),
         };
         if let Store::Directory(number) = request.location.store {
@@ -114,7 +114,6 @@ impl<'a> Source<'a> {
             name,
             size: scanner.size(),
             is_incremental: scanner.is_incremental(),
-            format: StreamFormat::Diff,
         });
         self.scanner = Some(scanner);
         Ok(())
@@ -173,8 +172,8 @@ impl<'a> Source<'a> {
     }
 
     /// Called during the last pause. `room`: the bytes that the local copy of a static volume may take.
-    pub(super) fn fix(&mut self, room: Option<u64>) -> Result<()> {
-        self.is_fixed = true;
+    pub(super) fn seal(&mut self, room: Option<u64>) -> Result<()> {
+        self.is_sealed = true;
         if let Some(scanner) = &mut self.scanner {
             self.captured.unmarked_changes = scanner.take_unmarked_changes();
             return Ok(());
@@ -216,7 +215,7 @@ impl<'a> Source<'a> {
                 stream::copy(file, output, |_| Ok(())).map(drop)
             }
             (None, Some(scanner)) => scanner.send(output, None).map(drop),
-            (None, None) if self.is_fixed => directory::archive(&self.path, output),
+            (None, None) if self.is_sealed => directory::archive(&self.path, output),
             (None, None) => Ok(()),
         };
         match snapshot {

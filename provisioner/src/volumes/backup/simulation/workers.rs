@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use agent::storage::snapshot::{Capture, Captured, Goal, Snapshot, StreamFormat};
+use agent::storage::snapshot::{Capture, Captured, Goal, Snapshot};
 use agent::storage::stream;
 use agent::storage::volume::{Image, Inventory, Store, Volume};
 use anyhow::{Result, ensure};
@@ -206,8 +206,6 @@ impl Workers for ModelWorkers {
                 name,
                 size: 1 << 30,
                 is_incremental,
-                // The provisioner does not look into a stream of this format.
-                format: StreamFormat::Btrfs,
             });
             described.push(Captured {
                 bytes: BLOCKS,

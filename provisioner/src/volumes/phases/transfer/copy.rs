@@ -275,7 +275,10 @@ impl Replica {
             let is_exact = !captured.is_draft && !captured.is_partial;
             let snapshot = captured
                 .snapshot
-                .filter(|it| it.format == StreamFormat::Diff && (is_exact || goal != Goal::Exact))
+                .filter(|it| {
+                    StreamFormat::of(&it.name) == StreamFormat::Diff
+                        && (is_exact || goal != Goal::Exact)
+                })
                 .context("the worker's response does not match the request")?;
             if std::mem::take(&mut self.is_resumed) && snapshot.is_incremental {
                 site.say(
@@ -329,7 +332,6 @@ impl<'a> Restore<'a> {
                     name: link.name.clone(),
                     size: entry.source.capacity,
                     is_incremental: index > 0,
-                    format: link.format,
                 },
                 bytes: entry.bytes,
                 parent: entry.links[..index].last().map(|it| it.name.clone()),
@@ -361,13 +363,7 @@ impl<'a> Restore<'a> {
             let result = site.import(host, job, |output| {
                 stream::send(output, Some(digest), |output| {
                     let copy = |input: &mut dyn Read| {
-                        match entry.format() {
-                            Some(StreamFormat::Diff) => {
-                                diff::relay(input, &mut *output, &mut progress)
-                            }
-                            _ => stream::copy(input, &mut *output, &mut progress),
-                        }
-                        .map(drop)
+                        stream::relay(entry.format(), input, &mut *output, &mut progress).map(drop)
                     };
                     points::read(&self.restic, self.backup, *entry, snapshot, copy).inspect_err(
                         |error| cause = error.downcast_ref().map(UnreadableBackup::to_string),

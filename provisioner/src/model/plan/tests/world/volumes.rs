@@ -85,8 +85,17 @@ impl SimulatedStorage {
     }
 
     fn hold(&mut self, name: &str, is_held: bool) {
-        self.volumes.get_mut(name).unwrap().object["metadata"]["annotations"][HELD] =
-            json!(is_held.then_some("yes"));
+        self.annotate(name, HELD, is_held.then_some("yes"));
+    }
+
+    pub(crate) fn annotate(&mut self, name: &str, key: &str, value: Option<&str>) {
+        self.volumes.get_mut(name).unwrap().object["metadata"]["annotations"][key] = json!(value);
+    }
+
+    /// Stores a volume as the last release did.
+    pub(crate) fn put_in_container(&mut self, name: &str) {
+        let host = self.volumes[name].node.clone();
+        self.disk(&host).get_mut(name).unwrap().is_in_container = true;
     }
 
     pub(super) fn report_inventory(&self, host: &str, facts: &mut Facts) {
