@@ -21,8 +21,10 @@ use super::stream;
 
 /// How long the first pause copies. Each further one is an eighth longer, so that they end for any writer.
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
-/// The longest time for which pods cannot write. Only a volume without a tracker needs more than short pauses.
+/// The longest time for which pods cannot write, besides that for reading what is pending at [`MIN_BYTES_PER_SECOND`]. Only a volume
+/// without a tracker needs more than short pauses.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
+const MIN_BYTES_PER_SECOND: u64 = 16 << 20;
 /// The same if the caller has stopped them.
 const MAX_TRANSFER: Duration = Duration::from_secs(7 * 86_400);
 /// A round that is this quick leaves little for the pause.
@@ -97,7 +99,9 @@ fn spool(sources: &mut [Source<'_>]) -> Result<Vec<Pause>> {
     let (mut length, mut restarts) = (SHORT_PAUSE, 0);
     catch_up(sources)?;
     loop {
-        let (pauses, settlements) = pause(sources, MAX_PAUSE)?;
+        let pending: u64 = sources.iter().map(Source::pending_bytes).sum();
+        let limit = MAX_PAUSE + Duration::from_secs(pending / MIN_BYTES_PER_SECOND);
+        let (pauses, settlements) = pause(sources, limit)?;
         if settlements.contains(&Settlement::Restarted) && restarts < MAX_RESTARTS {
             restarts += 1;
             drop(pauses);
