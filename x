@@ -323,7 +323,8 @@ disable() {
 }
 
 # The compiler's jemalloc is faster with huge pages.
-quick_cargo() { MALLOC_CONF=thp:always,metadata_thp:always cargo "$@"; }
+COMPILER_MALLOC=thp:always,metadata_thp:always
+quick_cargo() { MALLOC_CONF=$COMPILER_MALLOC cargo "$@"; }
 
 # Prints the address of the Debian archive that this machine's apt uses, unless GATEHOUSE_MIRROR names another.
 debian_mirror() {
@@ -415,7 +416,7 @@ bpf() {
 
 lint() {
     # shellcheck disable=SC2086
-    set_up rust $NEEDS_BUILD $NEEDS_BENCHES micromamba shellcheck:shellcheck node-typescript:tsc mypy:mypy
+    set_up rust $NEEDS_BUILD micromamba shellcheck:shellcheck node-typescript:tsc mypy:mypy
     check_format
     stage 'module layering' floors
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh tests/host/openstack/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
@@ -426,13 +427,17 @@ lint() {
     stage mypy mypy --config-file tests/host/openstack/mypy.ini --cache-dir "$target/mypy" provisioner/openstack/*.py
     stage actionlint workflows
     stage cargo-deny deny
-    cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
-    stage clippy quick_cargo clippy --locked --workspace --all-targets -- -D warnings
-    stage 'clippy of the long tests' quick_cargo clippy --locked --workspace --test long --test drills -- -D warnings
+    # The pingora proxy needs 80 more crates, so the scenario `benches` checks it.
+    stage clippy clippy --workspace --exclude gatehouse-bench-rival --all-targets
+    stage 'clippy of the long tests' clippy --workspace --exclude gatehouse-bench-rival --test long --test drills
     # The programs themselves are for another target, and what they share with the daemon for both.
-    stage 'clippy of ebpf' cargo clippy --locked --manifest-path ebpf/Cargo.toml --package gatehouse-ebpf-common \
-        --target-dir "$target/ebpf" -- -D warnings
+    stage 'clippy of ebpf' clippy --manifest-path ebpf/Cargo.toml --package gatehouse-ebpf-common --target-dir "$target/ebpf"
     finish
+}
+
+clippy() {
+    cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
+    quick_cargo clippy --locked "$@" -- -D warnings
 }
 
 workflows() {

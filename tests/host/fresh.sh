@@ -92,6 +92,9 @@ urandom 1 9
 tty 5 0
 net/tun 10 200
 NODES
+    # The tests of volumes attach loop devices.
+    mknod -m 600 "$new/dev/loop-control" c 10 237
+    for number in $(seq 0 255); do mknod -m 600 "$new/dev/loop$number" b 7 "$number"; done
     mkdir "$new/dev/pts" "$new/dev/shm" "$new/machine"
     mount -t devpts -o newinstance,ptmxmode=666,mode=620,gid=5 devpts "$new/dev/pts"
     mount -t tmpfs -o mode=1777 tmpfs "$new/dev/shm"

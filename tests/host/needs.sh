@@ -9,6 +9,12 @@ last_release() { awk '/^[0-9a-f]/ { commit = $1 } END { print commit }' "$root/t
 prepare() {
     needs=$(echo "$1" | tr ' ' '\n' | sort -u | paste -sd ' ')
     shift
+    if [ ! -d "$target/debug" ]; then
+        # shellcheck disable=SC2086 # a list of words
+        set_up rust $NEEDS_BUILD
+        # The first build takes the cores that apt leaves idle.
+        in_background env MALLOC_CONF="$COMPILER_MALLOC" cargo build --locked "$@"
+    fi
     # shellcheck disable=SC2046,SC2086 # lists of words
     set_up rust $NEEDS_BUILD $(packages_for $needs)
     case " $needs " in *' rustfmt '*) check_format ;; esac
@@ -132,6 +138,8 @@ build_release() (
     # major version where the release's manifests require one. The test gives the libraries the same features.
     cp "$root/Cargo.lock" . || return
     sed -i '/^\[profile\.dev\]/,$d' Cargo.toml && sed -n '/^\[profile\.dev\]/,$p' "$root/Cargo.toml" >>Cargo.toml || return
+    # Without this feature, kube and hickory would be compiled again.
+    cargo add --quiet --package provisioner either@1 --features use_std || return
     export CARGO_INCREMENTAL=0
     # shellcheck disable=SC2046,SC2086 # lists of words
     quick_cargo build $(printf ' --bin %s' "$@") $selection --target-dir "$work" || return

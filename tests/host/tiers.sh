@@ -148,6 +148,7 @@ run_scenario_function() {
 }
 
 benches_scenario() {
+    clippy --package gatehouse-bench-rival --all-targets || return
     nextest 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard --package gatehouse-bench-rival || return
     # These three run one round with the debug binaries. With `--workspace`, they share their dependencies with the tests.
     export GATEHOUSE_PEERS="$target/peers"
