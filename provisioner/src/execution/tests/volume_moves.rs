@@ -27,8 +27,7 @@ fn result(value: impl Serialize) -> Answer {
 
 /// A response without frames.
 fn captured(call: &str) -> Answer {
-    let snapshot =
-        json!({"name": "move.1.0", "size": 1 << 30, "is_incremental": false, "format": "diff"});
+    let snapshot = json!({"name": "move.1.0-diff", "size": 1 << 30, "is_incremental": false});
     let mut output = Vec::new();
     let header = json!([{"snapshot": snapshot, "is_draft": call.contains("draft")}]);
     write_result(&mut output, Ok(header)).unwrap();
