@@ -9,17 +9,17 @@
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 mod sparse;
-pub mod stream;
 mod system;
 pub mod volume;
 
-mod history;
 mod mounts;
 mod records;
 pub mod snapshot;
 
 mod container;
+mod history;
 mod pause;
+pub mod stream;
 
 mod disk;
 

@@ -5,10 +5,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use deletion::{Asset, Deletion};
+use deletion::{Asset, Deletion, Reason};
 use nix::mount::{MntFlags, umount, umount2};
 
-use super::disk::{ORIGINAL_EXISTS, Space};
 use super::mounts::{LIVE_IMAGE, Mounts};
 use super::volume::{Image, ROOT};
 use super::{snapshot, system};
@@ -99,17 +98,17 @@ impl Container {
     }
 
     /// Deletes the snapshots of 0.3.0, on which no backup builds, and undoes its shrinking once the disk has room.
-    pub(super) fn maintain(&self, image: &Image) -> Result<()> {
+    pub(super) fn maintain(&self, image: &Image, reason: Reason, has_room: bool) -> Result<()> {
         let names = system::names(&self.root)?;
         for name in names.iter().filter(|it| snapshot::is_valid(it)) {
             let path = self.path(name);
-            Deletion::decide(Asset::WorkerSnapshot, &path, ORIGINAL_EXISTS)?.consume(&path)?;
+            Deletion::decide(Asset::WorkerSnapshot, &path, reason)?.consume(&path)?;
             btrfs(&["subvolume", "delete", &path])?;
         }
         let usage = nix::sys::statvfs::statvfs(&*self.image())?;
         let is_shrunk =
             usage.blocks() * usage.fragment_size() + (1 << 20) < file_length(image.bytes);
-        if is_shrunk && !Space::read()?.is_full() {
+        if is_shrunk && has_room {
             self.expand(image)?;
         }
         Ok(())
