@@ -106,7 +106,7 @@ Tests and checks:
 
   fuzz [TARGET [SECONDS]]
                   Run a fuzz target (default: 60 seconds), or list the targets. Uses the address sanitizer if rustup
-                  has a nightly toolchain.
+                  has a nightly toolchain that is new enough.
 
 Builds and downloads:
 
@@ -579,10 +579,10 @@ fuzz() {
     # New inputs go here and not among the ones that were chosen for the repository.
     found=$target/fuzz/$1
     mkdir -p "$found"
-    if cargo +nightly --version >/dev/null 2>&1; then
+    if at_least "$(rustc +nightly --version 2>/dev/null | cut -d ' ' -f 2)" "$wanted"; then
         exec cargo +nightly fuzz run "$1" "$found" "$root/$crate/fuzz/corpus/$1" -- -max_total_time="${2:-60}"
     fi
-    say 'no nightly toolchain: fuzzing without the address sanitizer'
+    say "no nightly toolchain of Rust $wanted or newer: fuzzing without the address sanitizer"
     exec cargo fuzz run --sanitizer none "$1" "$found" "$root/$crate/fuzz/corpus/$1" -- -max_total_time="${2:-60}"
 }
 
