@@ -119,8 +119,8 @@ build_other_nodeguard() {
             --target-dir "$target/other"
 }
 
-# build_release COMMIT [release]: builds it from the history, once. As above, this checkout's compiled libraries serve where they
-# still fit. With `release`, it builds only the provisioner and its agent, optimized, for a benchmark.
+# build_release COMMIT [PROFILE]: builds a release from the history, once. As above, this checkout's compiled libraries serve where they
+# still fit. The profile `release` is for a benchmark, and builds only the provisioner and its agent.
 build_release() (
     release=$cache/release-$1${2:+-optimized} work=$target/release-$1 profile=${2-debug}
     [ ! -x "$release/provisioner" ] || return 0

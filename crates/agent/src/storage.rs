@@ -15,6 +15,7 @@ pub mod volume;
 mod mounts;
 mod records;
 pub mod snapshot;
+mod space;
 
 mod container;
 mod history;

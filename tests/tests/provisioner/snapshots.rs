@@ -187,19 +187,31 @@ fn a_chain_of_btrfs_streams_is_restored_without_btrfs() {
     }
 }
 
-#[test]
-fn a_container_that_the_last_release_has_shrunk_is_mounted_whole_and_restricted() {
+/// Mounts a container that 0.3.0 has shrunk from 1280 to 500 MiB, on a disk with so much free space. Returns its size and options.
+fn mount_shrunk_container(free_mebibytes: u32) -> String {
     let mut worker = Worker::start(32);
-    let container = format!("{ROOT}/containers/data.1");
     shell(&format!(
         "cd {ROOT}/images; truncate -s 1280M data.1.btrfs; mkfs.btrfs -q --mixed data.1.btrfs; mount -o loop data.1.btrfs /mnt
-        btrfs subvolume create /mnt/live; mkfs.ext4 -q -b4096 /mnt/live/volume.img 32M; btrfs filesystem resize 500M /mnt; umount /mnt"
+        btrfs subvolume create /mnt/live; mkfs.ext4 -q -b4096 /mnt/live/volume.img 32M; btrfs filesystem resize 500M /mnt; umount /mnt
+        fallocate -l $(($(df --output=avail -m . | tail -1) - {free_mebibytes}))M {ROOT}/logs"
     ));
     worker.copy = 1;
     worker.mount_volume();
-    let mount = shell(&format!("findmnt -bno SIZE,OPTIONS {container}"));
+    let mount = format!("findmnt -bno SIZE,OPTIONS {ROOT}/containers/data.1");
+    shell(&mount).trim().to_owned()
+}
+
+#[test]
+fn a_container_that_the_last_release_has_shrunk_is_mounted_whole_and_restricted() {
+    let mount = mount_shrunk_container(1000);
     let expected = format!("{} rw,nosuid,nodev,noexec,noatime,", 1280 << 20);
-    assert!(mount.trim().starts_with(&expected), "{mount}");
+    assert!(mount.starts_with(&expected), "{mount}");
+}
+
+#[test]
+fn a_shrunk_container_is_not_expanded_on_a_full_disk() {
+    let mount = mount_shrunk_container(100);
+    assert!(mount.starts_with(&format!("{} ", 500 << 20)), "{mount}");
 }
 
 #[test]

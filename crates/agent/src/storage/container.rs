@@ -5,11 +5,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use deletion::{Asset, Deletion, Reason};
+use deletion::{Asset, Deletion};
 use nix::mount::{MntFlags, umount, umount2};
+use nix::sys::statvfs::statvfs;
 
 use super::mounts::{LIVE_IMAGE, Mounts};
-use super::volume::{Image, ROOT};
+use super::space::Space;
+use super::volume::{Image, ORIGINAL_EXISTS, ROOT};
 use super::{snapshot, system};
 
 /// A container's file is this many times as long as its image, up to [`MAX_SPARE`] more, plus [`BASE`].
@@ -38,8 +40,8 @@ impl Container {
                 // It avoids a second page cache, where the worker's file system supports it.
                 let _ = system::run(&["losetup", "--direct-io=on", &device]);
             }
-            // 0.3.0 shrinks a container on a full disk. One that takes no writes must still be readable.
-            let _ = container.expand(image);
+            // A container that takes no writes must still be readable.
+            let _ = container.undo_shrinking(image);
         }
         Ok(container)
     }
@@ -81,7 +83,7 @@ impl Container {
 
     /// The bytes that its file should have reserved.
     pub(super) fn reservation(&self, image: &Image) -> Result<u64> {
-        let usage = nix::sys::statvfs::statvfs(&*self.image())?;
+        let usage = statvfs(&*self.image())?;
         let used = (usage.blocks() - usage.blocks_free()) * usage.fragment_size();
         Ok(image.bytes.max(used + MAX_MARGIN.min(2 * image.bytes)))
     }
@@ -97,18 +99,23 @@ impl Container {
         system::unless_missing(fs::remove_file(marker))
     }
 
-    /// Deletes the snapshots of 0.3.0, on which no backup builds, and undoes its shrinking once the disk has room.
-    pub(super) fn maintain(&self, image: &Image, reason: Reason, has_room: bool) -> Result<()> {
+    /// Deletes the snapshots of 0.3.0, on which no backup builds, and undoes its shrinking.
+    pub(super) fn maintain(&self, image: &Image) -> Result<()> {
         let names = system::names(&self.root)?;
         for name in names.iter().filter(|it| snapshot::is_valid(it)) {
             let path = self.path(name);
-            Deletion::decide(Asset::WorkerSnapshot, &path, reason)?.consume(&path)?;
+            Deletion::decide(Asset::WorkerSnapshot, &path, ORIGINAL_EXISTS)?.consume(&path)?;
             btrfs(&["subvolume", "delete", &path])?;
         }
-        let usage = nix::sys::statvfs::statvfs(&*self.image())?;
+        self.undo_shrinking(image)
+    }
+
+    /// On a full disk, 0.3.0 shrinks a container to the blocks that its file has. It is expanded once the disk has room again.
+    fn undo_shrinking(&self, image: &Image) -> Result<()> {
+        let usage = statvfs(&*self.image())?;
         let is_shrunk =
             usage.blocks() * usage.fragment_size() + (1 << 20) < file_length(image.bytes);
-        if is_shrunk && has_room {
+        if is_shrunk && !Space::read()?.is_full() {
             self.expand(image)?;
         }
         Ok(())

@@ -9,15 +9,16 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context as _, Result, bail, ensure};
 use blocks::BLOCK_BYTES;
 use blocks::device::LoopDevice;
-use deletion::{Asset, CopyLocation, Deletion, Expiry, Reason};
+use deletion::{Asset, Deletion, Expiry, Reason};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::MsFlags;
 use nix::sys::statvfs::statvfs;
 
 use super::container::{self, Container};
 use super::mounts::Mounts;
+use super::space::Space;
 use super::system::{self, names, unless_missing};
-use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ROOT, mount_point};
+use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ORIGINAL_EXISTS, ROOT, mount_point};
 use super::{history, records};
 use crate::host::run;
 use crate::protocol::Command;
@@ -26,63 +27,6 @@ use crate::protocol::Command;
 const KEEP_STAGED: Duration = Duration::from_secs(7 * 86_400);
 /// Covers the pause of a capture, but not the copy of a volume.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A capture writes it when its spool file has filled the disk.
-const EXHAUSTED_MARKER: &str = "/run/gatehouse-storage/exhausted";
-
-/// Why a staged copy can go: it can be made again.
-pub(super) const ORIGINAL_EXISTS: Reason = Reason::VerifiedCopy(CopyLocation::Original);
-pub(super) const NO_ROOM: &str =
-    "the volume's worker has no room for a snapshot: free some space, or move a volume";
-
-/// The file system that holds the images.
-pub(super) struct Space {
-    available: u64,
-    /// What no volume may claim. It is for container images, logs, indexes and spool files.
-    reserve: u64,
-    /// What not even a spool file may take.
-    minimum: u64,
-}
-
-impl Space {
-    pub(super) fn read() -> Result<Self> {
-        let disk = statvfs(ROOT).or_else(|_| statvfs("/var/lib"))?;
-        let device = |path| fs::metadata(path).map(|it| it.dev()).ok();
-        let is_kubelets = device(ROOT) == device("/var/lib/kubelet");
-        Ok(Self {
-            minimum: if is_kubelets { 1280 << 20 } else { 64 << 20 },
-            available: disk.blocks_available() * disk.fragment_size(),
-            // kubelet evicts pods below 1 GiB.
-            reserve: (disk.blocks() * disk.fragment_size() / 10).clamp(2 << 30, 20 << 30),
-        })
-    }
-
-    /// What spool files and reservations can still take.
-    pub(super) fn spare(&self) -> u64 {
-        self.available.saturating_sub(self.minimum)
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.spare() < 64 << 20
-    }
-
-    /// Whether it is full, or a capture has lately failed for that reason.
-    fn is_crowded(&self) -> bool {
-        let marked = fs::metadata(EXHAUSTED_MARKER).and_then(|it| it.modified());
-        self.is_full()
-            || marked.is_ok_and(|time| time.elapsed().is_ok_and(|age| age.as_secs() < 600))
-    }
-
-    /// The size of the largest new volume.
-    fn room(&self, unallocated: u64) -> u64 {
-        self.available.saturating_sub(self.reserve + unallocated)
-    }
-}
-
-/// Makes the worker count as crowded for a while, so that the caller of a capture can try again without a spool file.
-pub(super) fn note_exhaustion() {
-    let _ = fs::write(EXHAUSTED_MARKER, "\n");
-}
 
 pub(super) fn inventory() -> Result<Inventory> {
     let (mounts, mut images, mut unallocated) = (Mounts::read()?, Vec::new(), 0);

@@ -14,10 +14,10 @@ use anyhow::{Result, ensure};
 use blocks::Settlement;
 
 use self::source::Source;
-use super::disk::{self, Space};
 use super::pause::Pause;
 use super::snapshot::{Capture, Captured, Goal};
-use super::stream;
+use super::space::{NO_ROOM, Space};
+use super::{disk, stream};
 
 /// How long the first pause copies. Each further one is an eighth longer, so that they end for any writer.
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
@@ -25,7 +25,7 @@ const SHORT_PAUSE: Duration = Duration::from_millis(200);
 /// without a tracker needs more than short pauses.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 const MIN_BYTES_PER_SECOND: u64 = 16 << 20;
-/// The same if the caller has stopped them.
+/// The longest time for which a volume stays frozen if the caller has stopped its pods.
 const MAX_TRANSFER: Duration = Duration::from_secs(7 * 86_400);
 /// A round that is this quick leaves little for the pause.
 const QUICK_ROUND: Duration = Duration::from_millis(100);
@@ -60,7 +60,7 @@ pub(super) fn capture(request: &Capture, mut output: impl Write) -> Result<()> {
 /// The pauses remain if a volume is read while it is sent.
 fn prepare(request: &Capture) -> Result<(Vec<Source<'_>>, Vec<Captured>, Vec<Pause>)> {
     let (inventory, space) = (disk::inventory()?, Space::read()?);
-    ensure!(request.owner.is_none() || !space.is_full(), disk::NO_ROOM);
+    ensure!(request.owner.is_none() || !space.is_full(), NO_ROOM);
     let open = |it| Source::open(it, request.owner.as_deref(), &inventory);
     let mut sources: Vec<_> = request.volumes.iter().map(open).collect::<Result<_>>()?;
     // A scan that begins and does not end makes the next one compare everything, so all volumes are opened first.

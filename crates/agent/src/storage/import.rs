@@ -12,9 +12,8 @@ use nix::fcntl::{AT_FDCWD, PosixFadviseAdvice, RenameFlags, posix_fadvise, renam
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
 
-use super::disk::ORIGINAL_EXISTS;
 use super::sparse::Map;
-use super::volume::{self, Image};
+use super::volume::{self, Image, ORIGINAL_EXISTS};
 use super::{disk, stream, system};
 
 /// Follows the number in the name of a static directory that a restore has replaced.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::snapshot::{Capture, Receive};
 use super::stream::write_result;
-use super::volume::{Image, Location, Store};
+use super::volume::{Image, Location, ORIGINAL_EXISTS, Store};
 use super::{disk, export, import, pause, receive, server, system};
 
 const STANDBY: &str = "-";
@@ -130,7 +130,7 @@ fn import(
         Store::Image(copy) => copy,
         Store::Directory(number) => return import::directory(number, input),
     };
-    disk::delete(disk::ORIGINAL_EXISTS, |it| {
+    disk::delete(ORIGINAL_EXISTS, |it| {
         it.volume == volume && it.is_staged && Some(it.copy) != current
     })?;
     let image = Image {

@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use blocks::diff::Change;
 use blocks::{ImageWriter, btrfs, diff};
 
-use super::disk::{self, ORIGINAL_EXISTS, Space};
 use super::snapshot::{self, Progress, Receive, StreamFormat};
-use super::volume::{Image, Store};
-use super::{history, stream};
+use super::space::Space;
+use super::volume::{Image, ORIGINAL_EXISTS, Store};
+use super::{disk, history, stream};
 
 /// A copy beside the current one has no blocks reserved, so the disk is checked after so many changes of up to 1 MiB.
 const CHANGES_PER_CHECK: u32 = 32;

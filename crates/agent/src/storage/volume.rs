@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use deletion::{CopyLocation, Reason};
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -24,6 +25,8 @@ pub const IDENTITY: &str = "/etc/kubernetes/pki/storage";
 pub const KUBECONFIG: &str = "/etc/kubernetes/storage.conf";
 /// The most images on one worker.
 pub const MAX_PER_WORKER: usize = 100;
+/// Why a staged copy or a snapshot can be deleted: it can be made again.
+pub(super) const ORIGINAL_EXISTS: Reason = Reason::VerifiedCopy(CopyLocation::Original);
 
 /// The label that names a volume's worker.
 pub const NODE: &str = "storage.gatehouse/node";

@@ -78,6 +78,7 @@ impl Worker {
     pub(super) fn mount_volume(&self) {
         let mut job = self.capture_job("", None, &[], json!("exact"));
         job["capture"]["owner"] = Value::Null;
+        job["capture"]["is_stopped"] = true.into();
         self.capture(&job).unwrap();
     }
 

@@ -47,11 +47,7 @@ fn thaw_and_expire() -> Result<()> {
             );
         }
         if image.is_in_container {
-            let (container, has_room) = (
-                Container::at(&image.stem()),
-                !disk::Space::read()?.is_full(),
-            );
-            result = result.and(container.maintain(image, disk::ORIGINAL_EXISTS, has_room));
+            result = result.and(Container::at(&image.stem()).maintain(image));
         }
     }
     let images = || Ok(disk::inventory()?.images);

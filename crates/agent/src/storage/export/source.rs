@@ -9,11 +9,11 @@ use blocks::device::Attachment;
 use blocks::{Scanner, Settlement, diff};
 
 use super::directory;
-use crate::storage::disk::{self, Space};
 use crate::storage::pause::Pause;
 use crate::storage::snapshot::{self, Captured, Request, Snapshot};
+use crate::storage::space::{self, NO_ROOM, Space};
 use crate::storage::volume::{self, Image, Inventory, Location, ROOT, Store, mount_point};
-use crate::storage::{history, stream};
+use crate::storage::{disk, history, stream};
 
 /// Names the snapshots that no index remembers.
 const NO_OWNER: &str = "once";
@@ -250,8 +250,8 @@ impl<'a> Source<'a> {
 impl Write for Spool<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if Space::read().map_err(io::Error::other)?.is_full() {
-            disk::note_exhaustion();
-            return Err(io::Error::other(disk::NO_ROOM));
+            space::note_exhaustion();
+            return Err(io::Error::other(NO_ROOM));
         }
         self.0.write(bytes)
     }
