@@ -121,6 +121,11 @@ impl Report {
                 .extend(placement.shortage().map(|_| worker.clone()));
         }
         for (node, inventory) in &inventories {
+            if inventory.is_crowded && !inventory.images.is_empty() {
+                report.notices.push(format!(
+                    "the disk with the volumes of {node} is too full for restore points: free some space on it, or move a volume"
+                ));
+            }
             for name in view
                 .cluster
                 .provided

@@ -4,8 +4,11 @@ mod seeded;
 mod worker;
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
+use std::time::Duration;
 
+use harness::{program, wait};
 use serde_json::{Value, json};
 
 use self::worker::{MOUNT, ROOT, Stream, Worker, shell};
@@ -127,6 +130,33 @@ fn a_full_disk_fails_the_point_and_not_the_volume() {
     shell(&format!("rm {ROOT}/logs {ROOT}/more"));
     chain.push(draft);
     point(&worker, &mut chain);
+}
+
+#[test]
+fn a_trimmed_volume_gets_its_blocks_back_on_a_full_disk_and_without_the_api() {
+    let worker = Worker::start(64);
+    shell(&format!(
+        "fallocate -l $(($(df --output=avail -m {ROOT} | tail -1) - 8))M {ROOT}/logs; fstrim {MOUNT}"
+    ));
+    let is_reserved = || fs::metadata(worker.image()).unwrap().blocks() * 512 >= 64 << 20;
+    assert!(!is_reserved());
+    // The controller waits for ever for its kubeconfig.
+    let script =
+        "mount -t tmpfs tmpfs /etc; mkdir /etc/kubernetes; mkfifo /etc/kubernetes/storage.conf
+        exec $0 storage-controller --node w1";
+    let mut controller = Command::new("unshare")
+        .args(["--mount", "sh", "-ec", script])
+        .arg(program::binary("provisioner-agent").unwrap())
+        .spawn()
+        .unwrap();
+    let reserved = wait::until("the reservation", Duration::from_secs(20), || {
+        is_reserved().then_some(())
+    });
+    controller.kill().unwrap();
+    controller.wait().unwrap();
+    reserved.unwrap();
+    shell(&format!("cat /dev/zero >{ROOT}/more || :"));
+    fill(45);
 }
 
 #[test]

@@ -314,15 +314,14 @@ pub(super) fn thaw(volume: &str) -> bool {
     system::run(&["fsfreeze", "--unfreeze", &mount_point(volume)]).is_ok()
 }
 
-/// Makes a mounted volume's deleted files read as zeros, if they are a large part of the `written` bytes of its image.
-pub(super) fn trim(image: &Image, written: u64) -> Result<()> {
+/// Makes a mounted volume's deleted files read as zeros, if they are a large part of the `written` bytes of its image. That only
+/// makes a backup smaller, and the controller reports a reservation that cannot be renewed.
+pub(super) fn trim(image: &Image, written: u64) {
     let used = image.used.unwrap_or(written);
     if written > used + used / 8 + (16 << 20) {
-        // It only makes a backup smaller.
         let _ = system::run(&["fstrim", "--minimum=256K", &mount_point(&image.volume)]);
-        keep(image)?;
+        let _ = renew_reservations();
     }
-    Ok(())
 }
 
 /// Grows a mounted image. Returns `false` if that has to wait until no pod uses it.
@@ -398,28 +397,45 @@ fn remove(image: &Image, reason: Reason) -> Result<()> {
     records::remove(image)
 }
 
-/// Maintains an image that is in service: `fstrim` gives its free blocks back to the host, and they are reserved again.
-pub(super) fn keep(image: &Image) -> Result<()> {
-    unless_missing(fs::remove_file(unused_marker(image)))?;
-    if image.is_staged {
-        return Ok(());
+/// Reserves the blocks that mounted images lack. `fstrim` punches holes into an image, and a write to a hole fails on a full disk.
+pub(super) fn renew_reservations() -> Result<()> {
+    let mut files = files()?;
+    files.retain(|(image, _)| !image.is_staged);
+    let is_short =
+        |(image, allocated): &&(Image, u64)| image.is_in_container || *allocated < image.bytes;
+    let mut result = Ok(());
+    for (image, allocated) in files.iter().filter(is_short) {
+        if Mounts::read()?.images.get(&image.volume) == Some(&image.copy) {
+            let copies = files.iter().filter(|(it, _)| it.volume == image.volume);
+            let renewed = renew_reservation(image, *allocated, copies.count() == 1);
+            result =
+                result.and(renewed.with_context(|| format!("cannot reserve {}", image.path())));
+        }
     }
-    let wanted = match image.is_in_container && image.used.is_some() {
+    result
+}
+
+/// A volume's only copy takes its blocks back even from a full disk. A second copy, and a container's margin, take only spare room.
+fn renew_reservation(image: &Image, allocated: u64, is_only_copy: bool) -> Result<()> {
+    let wanted = match image.is_in_container {
         true => Container::at(&image.stem()).reservation(image)?,
         false => image.bytes,
     };
-    let allocated = fs::metadata(image.path())?.blocks() * 512;
-    if allocated >= wanted {
-        return Ok(());
-    }
+    let guaranteed = if is_only_copy { image.bytes } else { 0 };
+    let limit = guaranteed.max(allocated + Space::read()?.spare());
     let file = OpenOptions::new().write(true).open(image.path())?;
-    reserve(&file, wanted.min(allocated + Space::read()?.spare()))
+    reserve(&file, wanted.min(limit))
+}
+
+/// Keeps an image from expiring, because a PersistentVolume names it.
+pub(super) fn keep(image: &Image) -> Result<()> {
+    unless_missing(fs::remove_file(unused_marker(image)))
 }
 
 /// Unmounts an image that is out of service, and keeps it.
 pub(super) fn retire(image: &Image) -> Result<()> {
     // The controller of 0.3.0 has set this marker on any image, and would delete the image after a rollback.
-    unless_missing(fs::remove_file(unused_marker(image)))?;
+    keep(image)?;
     if image.used.is_some() {
         let _lock = lock(&image.path())?;
         unmount(&image.volume)?;

@@ -218,6 +218,7 @@ impl<'a> Reader<'a> {
             bytes,
             snapshot,
             stream_bytes,
+            is_draft,
             ..
         }: Captured,
         input: &mut dyn BufRead,
@@ -268,10 +269,13 @@ impl<'a> Reader<'a> {
             HumanBytes(read),
             HumanBytes(stored.data_added_packed)
         );
-        self.workers.say(
-            &source.node,
-            &format!("backed up {}: {amounts}", source.claim),
-        );
+        let done = if is_draft {
+            "stored a draft of"
+        } else {
+            "backed up"
+        };
+        self.workers
+            .say(&source.node, &format!("{done} {}: {amounts}", source.claim));
         let mut entry = Entry {
             source: source.clone(),
             taken: String::new(),

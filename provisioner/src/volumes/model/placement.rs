@@ -141,17 +141,20 @@ impl Placement {
 
     /// What does not fit, if anything.
     pub(crate) fn shortage(&self) -> Option<String> {
+        let listed = self.unplaced()?;
+        Some(format!(
+            "no ready worker has room for the volumes of {listed}"
+        ))
+    }
+
+    /// The claims that do not fit, with their sizes, if there are any.
+    pub(crate) fn unplaced(&self) -> Option<String> {
         let listed = Vec::from_iter(
             self.without_room
                 .iter()
                 .map(|it| format!("{} ({})", it.volume.claim(), HumanBytes(it.size()))),
         );
-        (!listed.is_empty()).then(|| {
-            format!(
-                "no ready worker has room for the volumes of {}",
-                listed.join(", ")
-            )
-        })
+        (!listed.is_empty()).then(|| listed.join(", "))
     }
 }
 

@@ -321,7 +321,7 @@ pub(crate) fn available<'a>(
     let volume = placement::volumes(view).find(|it| it.claim() == claim);
     let volume = volume.ok_or_else(|| {
         Error::Invalid(format!(
-            "the cluster has no bound claim {claim}: check its name, or start its pod or delete it if it is Pending"
+            "the cluster has no bound claim {claim}: check its name. A Pending claim is bound once a pod uses it"
         ))
     })?;
     let node = &volume.node;

@@ -69,6 +69,16 @@ pub fn move_volume(
             .map(|it| Transfer::new(it, Origin::Worker))
             .collect(),
     );
+    let only_target = match target {
+        VolumeTarget::Worker(worker) => Some(worker),
+        VolumeTarget::Converted => Some(node.as_str()),
+        VolumeTarget::Elsewhere => None,
+    };
+    if let Some((worker, claims)) = only_target.zip(placement.unplaced()) {
+        return Err(Error::Invalid(format!(
+            "{worker} is not ready, or has no room for a copy of {claims}: check that worker, or free some space on it"
+        )));
+    }
     if let Some(shortage) = placement.shortage() {
         return Err(no_room(&shortage));
     }

@@ -203,7 +203,8 @@ impl Bench<'_> {
             let links = run
                 .log
                 .lines()
-                .filter_map(|it| it.split_once("backed up default/data-db-0: "));
+                .filter(|it| it.ends_with(" added"))
+                .filter_map(|it| it.split_once("default/data-db-0: "));
             let amounts = Vec::from_iter(links.map(|it| it.1)).join(", then ");
             ensure!(!amounts.is_empty(), "{}", run.log);
             seconds = run.seconds;

@@ -1,4 +1,5 @@
-//! Keeps mounted volumes writable, with or without the API: thaws those left frozen, and frees the space that old indexes hold.
+//! Keeps mounted volumes writable, with or without the API: reserves their blocks, thaws those left frozen, and frees the space that
+//! old indexes hold.
 
 use std::fs::File;
 use std::thread;
@@ -9,19 +10,22 @@ use anyhow::Result;
 use crate::storage::container::Container;
 use crate::storage::{disk, history, import};
 
-const INTERVAL: Duration = Duration::from_secs(20);
-
-/// Starts its thread.
+/// Starts its threads.
 pub(super) fn start() {
-    thread::spawn(|| {
+    repeat(Duration::from_millis(500), disk::renew_reservations);
+    repeat(Duration::from_secs(20), thaw_and_expire);
+}
+
+fn repeat(interval: Duration, task: fn() -> Result<()>) {
+    thread::spawn(move || {
         let mut logged = None;
         loop {
-            let error = thaw_and_expire().err().map(|it| format!("{it:#}"));
+            let error = task().err().map(|it| format!("{it:#}"));
             if let Some(error) = error.as_ref().filter(|_| error != logged) {
                 tracing::warn!(error, "will retry");
             }
             logged = error;
-            thread::sleep(INTERVAL);
+            thread::sleep(interval);
         }
     });
 }

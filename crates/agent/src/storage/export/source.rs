@@ -103,7 +103,7 @@ impl<'a> Source<'a> {
             self.flush()?;
             // An increment would carry the freed blocks as zeros.
             if parent.is_none() && self.owner.is_some() {
-                disk::trim(image, blocks::written_bytes(file.as_ref())?)?;
+                disk::trim(image, blocks::written_bytes(file.as_ref())?);
             }
         }
         let device = self.device.clone();

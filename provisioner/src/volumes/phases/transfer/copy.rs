@@ -1,6 +1,6 @@
 //! Makes a verified copy of a volume on its target, from its worker or from a backup. The volume itself is not changed.
 
-use std::io::{BufRead, Read};
+use std::io::Read;
 use std::time::{Duration, Instant, SystemTime};
 
 use agent::storage::jobs::Job;
@@ -45,6 +45,8 @@ pub(super) struct Replica {
     was_full: bool,
     /// Whether an earlier run has begun it, and this one has sent nothing yet.
     is_resumed: bool,
+    /// The streams that this run has sent.
+    parts: usize,
 }
 
 /// Copies the images while their pods run, until the copies are close behind or get no closer.
@@ -168,13 +170,11 @@ fn stage<'a>(
         (Origin::Worker, None) => {
             let (source, job) = (Source::of(volume), capture(volume, None, None, Goal::Exact));
             site.export(&volume.node, &job, |[captured]: [Captured; 1], input| {
-                relay(
-                    site,
-                    transfer,
-                    &import(&source, captured.bytes),
-                    captured.bytes,
-                    input,
-                )?;
+                let what = format!("copying {} to {to}", volume.claim());
+                let progress = site.progress(&volume.node, &what, captured.bytes);
+                site.import(to, &import(&source, captured.bytes), |output| {
+                    stream::copy(input, output, progress).map(drop)
+                })?;
                 Ok((copy, source.image_size(captured.bytes)))
             })?
         }
@@ -189,25 +189,6 @@ fn stage<'a>(
         transfer,
         copy,
         capacity,
-    })
-}
-
-/// Passes a stream from a volume's worker to a job on its target.
-fn relay(
-    site: &Site<'_>,
-    transfer: &Transfer,
-    job: &Job,
-    bytes: u64,
-    input: &mut dyn BufRead,
-) -> Result<()> {
-    let Transfer { volume, to, .. } = transfer;
-    let what = format!("copying {} to {to}", volume.claim());
-    let progress = site.progress(&volume.node, &what, bytes);
-    site.import(to, job, |output| match job {
-        Job::Receive(_) => stream::send(output, None, |output| {
-            stream::receive(input, |it| diff::relay(it, output, progress)).map(drop)
-        }),
-        _ => stream::copy(input, output, progress).map(drop),
     })
 }
 
@@ -238,6 +219,7 @@ impl Replica {
                 ..Progress::default()
             }),
             was_full: false,
+            parts: 0,
         }
     }
 
@@ -294,7 +276,15 @@ impl Replica {
                 parent: parent.filter(|_| snapshot.is_incremental),
                 snapshot: snapshot.clone(),
             });
-            relay(site, transfer, &job, captured.stream_bytes, input)?;
+            self.parts += 1;
+            let (to, part) = (&transfer.to, self.parts);
+            let what = format!("copying {} to {to}, part {part}", volume.claim());
+            let progress = site.progress(&volume.node, &what, captured.stream_bytes);
+            site.import(to, &job, |output| {
+                stream::send(output, None, |output| {
+                    stream::receive(input, |it| diff::relay(it, output, progress)).map(drop)
+                })
+            })?;
             (self.progress.received, self.progress.size) = (Some(snapshot.name), snapshot.size);
             Ok(captured.is_partial)
         })
