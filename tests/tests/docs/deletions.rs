@@ -35,7 +35,7 @@ const DESTRUCTIVE: [&str; 9] = [
 const KNOWN: [(&str, usize, &str); 17] = [
     ("crates/agent/src/storage/container.rs", 2, "the snapshots, after their decision, and a staged copy's marker"),
     ("crates/agent/src/storage/controller/fence.rs", 1, "a marker"),
-    ("crates/agent/src/storage/disk.rs", 3, "markers"),
+    ("crates/agent/src/storage/disk.rs", 2, "markers"),
     ("crates/agent/src/storage/records.rs", 1, "the record of a deleted image's claim"),
     ("crates/agent/src/storage/history.rs", 1, "indexes and trackers, which hold no data"),
     ("crates/broker/src/replication/copy.rs", 1, "files in transit"),
