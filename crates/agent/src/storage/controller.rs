@@ -159,7 +159,7 @@ impl TaskRunner<'_> {
             Task::Warn(claim, reason, message) => self.api.warn(claim, reason, message).await,
             Task::Mount(_, image) => disk::publish(image).map(drop),
             Task::Repair(volume, image) => self.repair(volume, image).await,
-            Task::Keep(image) => disk::keep(image),
+            Task::Keep(image) => disk::cancel_expiry(image),
             Task::Unnamed(image, Fate::Expire) => disk::expire_staged(image),
             Task::Unnamed(image, Fate::Retire) => disk::retire(image),
             Task::Unnamed(_, Fate::List(volume)) => {

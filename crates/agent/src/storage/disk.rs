@@ -320,7 +320,7 @@ pub(super) fn trim(image: &Image, written: u64) {
     let used = image.used.unwrap_or(written);
     if written > used + used / 8 + (16 << 20) {
         let _ = system::run(&["fstrim", "--minimum=256K", &mount_point(&image.volume)]);
-        let _ = renew_reservations();
+        let _ = renew_reservations(|it| it.volume == image.volume);
     }
 }
 
@@ -397,20 +397,22 @@ fn remove(image: &Image, reason: Reason) -> Result<()> {
     records::remove(image)
 }
 
-/// Reserves the blocks that mounted images lack. `fstrim` punches holes into an image, and a write to a hole fails on a full disk.
-pub(super) fn renew_reservations() -> Result<()> {
+/// Reserves the blocks that the mounted images lack which match. `fstrim` punches holes into an image, and a write to a hole fails on
+/// a full disk.
+pub(super) fn renew_reservations(is_wanted: impl Fn(&Image) -> bool) -> Result<()> {
     let mut files = files()?;
-    files.retain(|(image, _)| !image.is_staged);
-    let is_short =
-        |(image, allocated): &&(Image, u64)| image.is_in_container || *allocated < image.bytes;
-    let mut result = Ok(());
-    for (image, allocated) in files.iter().filter(is_short) {
-        if Mounts::read()?.images.get(&image.volume) == Some(&image.copy) {
-            let copies = files.iter().filter(|(it, _)| it.volume == image.volume);
-            let renewed = renew_reservation(image, *allocated, copies.count() == 1);
-            result =
-                result.and(renewed.with_context(|| format!("cannot reserve {}", image.path())));
-        }
+    files.retain(|(image, _)| !image.is_staged && is_wanted(image));
+    let short = files
+        .iter()
+        .filter(|(image, allocated)| image.is_in_container || *allocated < image.bytes);
+    if short.clone().next().is_none() {
+        return Ok(());
+    }
+    let (mounted, mut result) = (Mounts::read()?.images, Ok(()));
+    for (image, allocated) in short.filter(|(it, _)| mounted.get(&it.volume) == Some(&it.copy)) {
+        let copies = files.iter().filter(|(it, _)| it.volume == image.volume);
+        let renewed = renew_reservation(image, *allocated, copies.count() == 1);
+        result = result.and(renewed.with_context(|| format!("cannot reserve {}", image.path())));
     }
     result
 }
@@ -421,21 +423,24 @@ fn renew_reservation(image: &Image, allocated: u64, is_only_copy: bool) -> Resul
         true => Container::at(&image.stem()).reservation(image)?,
         false => image.bytes,
     };
+    if allocated >= wanted {
+        return Ok(());
+    }
     let guaranteed = if is_only_copy { image.bytes } else { 0 };
     let limit = guaranteed.max(allocated + Space::read()?.spare());
     let file = OpenOptions::new().write(true).open(image.path())?;
     reserve(&file, wanted.min(limit))
 }
 
-/// Keeps an image from expiring, because a PersistentVolume names it.
-pub(super) fn keep(image: &Image) -> Result<()> {
+/// Removes the marker by which an image expires.
+pub(super) fn cancel_expiry(image: &Image) -> Result<()> {
     unless_missing(fs::remove_file(unused_marker(image)))
 }
 
 /// Unmounts an image that is out of service, and keeps it.
 pub(super) fn retire(image: &Image) -> Result<()> {
     // The controller of 0.3.0 has set this marker on any image, and would delete the image after a rollback.
-    keep(image)?;
+    cancel_expiry(image)?;
     if image.used.is_some() {
         let _lock = lock(&image.path())?;
         unmount(&image.volume)?;

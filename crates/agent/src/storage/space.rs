@@ -36,7 +36,7 @@ impl Space {
         })
     }
 
-    /// What spool files and reservations can still take.
+    /// What spool files, second copies and containers' margins can still take.
     pub(super) fn spare(&self) -> u64 {
         self.available.saturating_sub(self.minimum)
     }

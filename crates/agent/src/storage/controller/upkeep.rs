@@ -12,7 +12,9 @@ use crate::storage::{disk, history, import};
 
 /// Starts its threads.
 pub(super) fn start() {
-    repeat(Duration::from_millis(500), disk::renew_reservations);
+    repeat(Duration::from_millis(500), || {
+        disk::renew_reservations(|_| true)
+    });
     repeat(Duration::from_secs(20), thaw_and_expire);
 }
 
