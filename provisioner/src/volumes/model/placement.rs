@@ -8,6 +8,7 @@ use agent::storage::volume::{Image, Inventory, MAX_PER_WORKER, Volume};
 use indicatif::HumanBytes;
 
 use super::catalog::{Entry, Source, VolumeBackup};
+use crate::model::error::Error;
 use crate::model::kube::Pod;
 use crate::model::plan::{ClusterPart, Seen, View};
 use crate::model::state::ClusterState;
@@ -38,6 +39,8 @@ pub(crate) struct Placement {
     pub without_room: Vec<Transfer>,
     /// The pods that will not start, because no worker with room for their volumes suits them.
     pub unsuited: Vec<String>,
+    /// As [`Placer::only`].
+    only: Option<String>,
 }
 
 /// The workers that can take volumes, as they will be after the transfers so far.
@@ -50,6 +53,7 @@ pub(crate) struct Placer<'a> {
     cluster: Option<&'a ClusterState>,
     /// The pods that follow their volumes, with their new workers.
     arrivals: Vec<(String, &'a Pod)>,
+    only: Option<String>,
 }
 
 impl Transfer {
@@ -141,20 +145,22 @@ impl Placement {
 
     /// What does not fit, if anything.
     pub(crate) fn shortage(&self) -> Option<String> {
-        let listed = self.unplaced()?;
-        Some(format!(
-            "no ready worker has room for the volumes of {listed}"
-        ))
+        let describe = |it: &Transfer| format!("{} ({})", it.volume.claim(), HumanBytes(it.size()));
+        let listed = Vec::from_iter(self.without_room.iter().map(describe)).join(", ");
+        (!listed.is_empty()).then(|| match &self.only {
+            Some(worker) => format!("{worker} is not ready, or has no room for a copy of {listed}"),
+            None => format!("no ready worker has room for the volumes of {listed}"),
+        })
     }
 
-    /// The claims that do not fit, with their sizes, if there are any.
-    pub(crate) fn unplaced(&self) -> Option<String> {
-        let listed = Vec::from_iter(
-            self.without_room
-                .iter()
-                .map(|it| format!("{} ({})", it.volume.claim(), HumanBytes(it.size()))),
-        );
-        (!listed.is_empty()).then(|| listed.join(", "))
+    /// Fails with a message for the tenant unless everything fits.
+    pub(crate) fn ensure_fits(&self) -> Result<(), Error> {
+        let advice = match self.only {
+            Some(_) => "check that worker, or free some space on it",
+            None => "add a worker, or free some space",
+        };
+        self.shortage()
+            .map_or(Ok(()), |it| Err(Error::Invalid(format!("{it}: {advice}"))))
     }
 }
 
@@ -211,6 +217,7 @@ impl<'a> Placer<'a> {
                 .collect(),
             pods: view.cluster.pods.as_deref().unwrap_or_default(),
             cluster: Some(&view.cluster),
+            only: None,
             arrivals: Vec::new(),
         }
     }
@@ -224,6 +231,7 @@ impl<'a> Placer<'a> {
     /// The same, if only this worker could take volumes.
     pub(crate) fn only(mut self, worker: &str) -> Self {
         self.workers.retain(|name, _| name == worker);
+        self.only = Some(worker.to_owned());
         self
     }
 
@@ -235,6 +243,7 @@ impl<'a> Placer<'a> {
             .extend(placed.iter().map(|it| (it.volume.claim(), it.to.clone())));
         let mut placement = Placement {
             groups: placed.into_iter().map(|it| vec![it]).collect(),
+            only: self.only.clone(),
             ..Placement::default()
         };
         let mut groups = self.group(open);
@@ -432,6 +441,7 @@ mod tests {
             claims: BTreeMap::new(),
             pods,
             cluster: None,
+            only: None,
             arrivals: Vec::new(),
         }
     }
@@ -467,6 +477,18 @@ mod tests {
                 "w0"
             );
         }
+    }
+
+    #[test]
+    fn a_shortage_names_the_only_worker_that_was_allowed() {
+        let error = |mut placer: Placer<'_>| {
+            let placement = placer.place(vec![transfer("data", 100)]);
+            placement.ensure_fits().unwrap_err().to_string()
+        };
+        assert!(
+            error(placer(&[0, 999], &[]).only("w0")).starts_with("w0 is not ready, or has no room")
+        );
+        assert!(error(placer(&[0, 9], &[])).ends_with("add a worker, or free some space"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use config::roles::Role;
 use tenant_api::PointSelector;
 
 use super::new_claim::{add, find_claim, new_volume};
-use super::recovery::{no_room, restore, view};
+use super::recovery::{restore, view};
 use crate::backup::restic::Restic;
 use crate::host::environment::{Environment, Proposal};
 use crate::host::site::Site;
@@ -149,9 +149,7 @@ pub(crate) fn restore_claims_with(
         }
     }
     let placement = Placer::new(&view).place(added);
-    if let Some(shortage) = placement.shortage() {
-        return Err(no_room(&shortage));
-    }
+    placement.ensure_fits()?;
     let mut unfinished = BTreeSet::new();
     for transfer in replaced.iter().filter(|it| !is_done(it, options.requested)) {
         let claim = transfer.volume.claim();

@@ -1,7 +1,7 @@
 //! Moves one claim's volume, or converts it to a plain image.
 
 use super::claims::available;
-use super::recovery::{no_room, view};
+use super::recovery::view;
 use crate::host::environment::{Environment, Proposal};
 use crate::host::site::Site;
 use crate::model::error::Error;
@@ -69,19 +69,7 @@ pub fn move_volume(
             .map(|it| Transfer::new(it, Origin::Worker))
             .collect(),
     );
-    let only_target = match target {
-        VolumeTarget::Worker(worker) => Some(worker),
-        VolumeTarget::Converted => Some(node.as_str()),
-        VolumeTarget::Elsewhere => None,
-    };
-    if let Some((worker, claims)) = only_target.zip(placement.unplaced()) {
-        return Err(Error::Invalid(format!(
-            "{worker} is not ready, or has no room for a copy of {claims}: check that worker, or free some space on it"
-        )));
-    }
-    if let Some(shortage) = placement.shortage() {
-        return Err(no_room(&shortage));
-    }
+    placement.ensure_fits()?;
     for pod in &placement.unsuited {
         environment.notice(&format!("warning: {}", unsuited(pod)));
     }

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use agent::component::Trace;
 use agent::protocol::Request;
 use agent::storage::volume::{Inventory, STATIC_ROOT, Volume};
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 
 use super::corrections::{self, Correction, Evidence, Registration};
 use super::objects;
 use crate::backup::restic::Restic;
 use crate::host::site::Site;
-use crate::model::error::Error;
 use crate::model::kube;
 use crate::model::plan::View;
 use crate::operations::backup::verify_volumes;
@@ -246,14 +245,8 @@ pub(crate) fn restore(
     for group in &placement.groups {
         report(replace::restore(site, group, undo)?);
     }
-    match placement.shortage() {
-        Some(shortage) => bail!(no_room(&shortage)),
-        None => Ok(messages),
-    }
-}
-
-pub(crate) fn no_room(shortage: &str) -> Error {
-    Error::Invalid(format!("{shortage}: add a worker, or free some space"))
+    placement.ensure_fits()?;
+    Ok(messages)
 }
 
 fn is_worker(site: &Site<'_>, name: &str) -> bool {

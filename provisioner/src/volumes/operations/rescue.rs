@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::recovery::{no_room, view};
+use super::recovery::view;
 use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::error::Error;
@@ -44,9 +44,7 @@ pub(crate) fn rescue_claims(
         .hosts()
         .map(|(_, host)| host)
         .find(|host| host.name == worker);
-    let mut result = placement
-        .shortage()
-        .map_or(Ok(()), |shortage| Err(no_room(&shortage)));
+    let mut result = placement.ensure_fits();
     // One pod's unreadable backup must not keep the others down.
     for group in &placement.groups {
         environment.cancel.check()?;
