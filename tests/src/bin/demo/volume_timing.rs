@@ -234,8 +234,16 @@ impl Bench<'_> {
 
     /// The broker's work for a point shares the machine, so the directory's runs have a point of the idle volume too.
     fn pgbench(&self) -> Result<()> {
-        let rate = |is_ours: bool, clients: u32, seconds: u32| -> Result<f64> {
+        // A move or an idle machine empties the page cache, and one side's dirty pages must not be written during the other's run.
+        let settled = |is_ours: bool, measure: &dyn Fn(&'static str) -> Result<f64>| {
             let pod = if is_ours { "db-0" } else { "plain-0" };
+            self.person
+                .in_pod(pod, "cat /data/pg/base/*/* >/dev/null")?;
+            let rate = measure(pod)?;
+            self.person.in_pod(pod, "psql -c checkpoint")?;
+            Ok(rate)
+        };
+        let rate = |pod: &str, clients: u32, seconds: u32| -> Result<f64> {
             let script =
                 format!("pgbench -n -c{clients} -T{seconds} | awk '/^tps/ {{ print $3 }}'");
             Ok(self.person.in_pod(pod, &script)?.parse()?)
@@ -245,15 +253,17 @@ impl Bench<'_> {
                 format!("pgbench, {clients} clients, {when}, transactions/s: volume, directory")
             };
             self.compare(&title("between points"), ROUNDS, |is_ours| {
-                rate(is_ours, clients, 5)
+                settled(is_ours, &|pod| rate(pod, clients, 5))
             })?;
             self.compare(&title("with a point in 15 s"), ROUNDS, |is_ours| {
                 self.run(POINT)?;
-                thread::scope(|scope| {
-                    let during = scope.spawn(|| rate(is_ours, clients, 15));
-                    thread::sleep(Duration::from_secs(5));
-                    self.run(POINT)?;
-                    during.join().expect("it does not panic")
+                settled(is_ours, &|pod| {
+                    thread::scope(|scope| {
+                        let during = scope.spawn(|| rate(pod, clients, 15));
+                        thread::sleep(Duration::from_secs(5));
+                        self.run(POINT)?;
+                        during.join().expect("it does not panic")
+                    })
                 })
             })?;
         }
