@@ -2,8 +2,9 @@
 # The cloud of the scenarios `openstack`: a Debian 12 with OpenStack's services, which openstack/services.sh starts. Read by ./x.
 set -eu
 
-OPENSTACK_PACKAGES='python3-keystone python3-nova python3-neutron python3-glance python3-placement nova-common neutron-common
-    glance-common placement-common python3-pymysql python3-openstacksdk mariadb-server rabbitmq-server uwsgi-core uwsgi-plugin-python3 iproute2'
+OPENSTACK_PACKAGES='python3-keystone python3-nova python3-neutron python3-glance python3-placement python3-cinder nova-common neutron-common
+    glance-common placement-common cinder-common python3-pymysql python3-openstacksdk
+    mariadb-server rabbitmq-server uwsgi-core uwsgi-plugin-python3 iproute2'
 
 # Makes it unless it is there already. A copy of both recipes marks it. Its /trixie is a Debian 13 with that release's SDK.
 openstack_root() (

@@ -12,9 +12,10 @@ KEYSTONE = "http://127.0.0.1:5000/v3"
 NOVA = "http://127.0.0.1:8774/v2.1"
 NEUTRON = "http://127.0.0.1:9696"
 GLANCE = "http://127.0.0.1:9292"
+CINDER = "http://127.0.0.1:8776/v3"
 PLACEMENT = "http://127.0.0.1:8778"
 
-# Name, CPUs, MiB of memory, GB of disk, other fields. Only the last three are fit for nodes.
+# Name, CPUs, MiB of memory, GB of disk, other fields. Only the last three are fit for nodes without a boot volume.
 FLAVORS = [
     ("tiny", 1, 512, 40, {}),
     ("diskless", 2, 4096, 0, {}),
@@ -28,7 +29,7 @@ FLAVORS = [
 
 session = Session(
     Password(KEYSTONE, username="admin", password="admin", project_name="admin", user_domain_id="default", project_domain_id="default"),
-    additional_headers={"OpenStack-API-Version": "compute 2.61"},
+    additional_headers={"OpenStack-API-Version": "compute 2.61, volume 3.0"},
 )
 
 
@@ -37,7 +38,7 @@ def create(url, kind, /, **fields):
 
 
 def identity():
-    for kind, url in [("compute", NOVA), ("network", NEUTRON), ("image", GLANCE), ("placement", PLACEMENT)]:
+    for kind, url in [("compute", NOVA), ("network", NEUTRON), ("image", GLANCE), ("placement", PLACEMENT), ("volumev3", f"{CINDER}/$(project_id)s")]:
         service = create(KEYSTONE, "service", type=kind)
         for interface in ["public", "internal"]:
             create(KEYSTONE, "endpoint", service_id=service, interface=interface, url=url, region_id="one")
@@ -68,6 +69,8 @@ def resources(hosts):
             zones[zone] = create_zone(zone)
         session.post(f"{NOVA}/os-aggregates/{zones[zone]}/action", json={"add_host": {"host": host}})
         record_agent(host)
+    while len(session.get(f"{CINDER}/scheduler-stats/get_pools").json()["pools"]) < 2:
+        time.sleep(0.5)
     broken = session.get(f"{NOVA}/os-services?host=broken1").json()["services"][0]["id"]
     session.put(f"{NOVA}/os-services/{broken}", json={"status": "disabled"})
 

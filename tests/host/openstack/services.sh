@@ -53,7 +53,7 @@ migrate() {
     logs=/run
     echo '127.0.0.1 localhost' >/etc/hosts
     start_database
-    for database in keystone placement glance neutron nova_api nova nova_cell0; do mariadb -e "CREATE DATABASE $database"; done
+    for database in keystone placement glance neutron cinder nova_api nova nova_cell0; do mariadb -e "CREATE DATABASE $database"; done
     (configured keystone keystone-manage db_sync)
     mkdir -p /etc/keystone
     (configured keystone keystone-manage fernet_setup --keystone-user root --keystone-group root)
@@ -61,6 +61,7 @@ migrate() {
     (configured placement placement-manage db sync)
     (configured glance glance-manage db_sync)
     (configured neutron neutron-db-manage upgrade heads)
+    (configured cinder cinder-manage db sync)
     (configured nova nova-manage api_db sync)
     (configured nova nova-manage cell_v2 map_cell0)
     (configured nova nova-manage cell_v2 create_cell --name one)
@@ -86,6 +87,8 @@ serve() {
     start conductor daemon nova conductor
     start scheduler daemon nova scheduler
     start nova daemon nova api_os_compute
+    export PYTHONPATH=/mnt
+    for part in api scheduler volume; do start "cinder-$part" daemon cinder "$part"; done
     await_ports 8774
     for host in $COMPUTE_HOSTS; do
         host=${host%:*} driver=FakeDriver
@@ -93,7 +96,7 @@ serve() {
         printf '[DEFAULT]\nhost = %s\ncompute_driver = fake.%s\n' "$host" "$driver" >"/run/$host.conf"
         start "$host" daemon nova compute --config-file "/run/$host.conf"
     done
-    await_ports 9292 9696
+    await_ports 9292 9696 8776
     # shellcheck disable=SC2086 # a list of words
     python3 /mnt/populate.py resources $COMPUTE_HOSTS
     : >/srv/ready

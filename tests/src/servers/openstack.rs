@@ -1,4 +1,4 @@
-//! Debian's Keystone, Nova, Neutron, Glance and Placement, on the loopback of a namespace. `tests/host/openstack.sh` installs them.
+//! Debian's Keystone, Nova, Neutron, Glance, Cinder and Placement, on the loopback of a namespace. `tests/host/openstack.sh` installs them.
 //!
 //! Nova's fake driver stands in for the hypervisors `a1`, `a2`, `b1` and `c1`, in the zones `a`, `b` and `c`. The project
 //! `platform` has the user `broker`, and may use the image `debian-13` and the network `nodes`.
@@ -47,15 +47,18 @@ pub enum Api {
     Glance,
     /// The hypervisors' resources.
     Placement,
+    /// Volumes.
+    Cinder,
 }
 
 impl Api {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Keystone,
         Self::Nova,
         Self::Neutron,
         Self::Glance,
         Self::Placement,
+        Self::Cinder,
     ];
 
     fn port(self) -> u16 {
@@ -69,6 +72,7 @@ impl Api {
             Self::Neutron => (9696, "/v2.0"),
             Self::Glance => (9292, "/v2"),
             Self::Placement => (8778, ""),
+            Self::Cinder => (8776, "/v3"),
         }
     }
 }
@@ -156,6 +160,15 @@ impl OpenStack {
             .list(Api::Neutron, &format!("/ports?name={name}"), "ports")
     }
 
+    /// The volumes of this name in the project `platform`.
+    ///
+    /// # Errors
+    /// If Cinder fails.
+    pub fn volumes(&self, name: &str) -> Result<Vec<Value>> {
+        let path = format!("/volumes/detail?name={name}");
+        self.member.list(Api::Cinder, &path, "volumes")
+    }
+
     /// Runs a shell script beside the services. `/run/NAME.pid` identifies each, and `mariadb` reaches their databases.
     ///
     /// # Errors
@@ -202,7 +215,10 @@ impl User {
     pub fn send(&self, method: &str, api: Api, path: &str, body: Value) -> Result<Value> {
         let mut request = Message::request(method, &format!("{}{path}", api.location().1), &body);
         request.set_header("x-auth-token", &self.token);
-        request.set_header("openstack-api-version", "compute 2.61, placement 1.12");
+        request.set_header(
+            "openstack-api-version",
+            "compute 2.61, placement 1.12, volume 3.0",
+        );
         let response = self.namespace.run(|| request.send_to(api))?;
         response.json().with_context(|| format!("{method} {path}"))
     }
