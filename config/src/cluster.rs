@@ -284,7 +284,7 @@ impl ClusterSpec {
         let members = Vec::from_iter(self.masters.iter().map(zone_of));
         let (zone, count) = topology::zone_with_quorum(&members)?;
         Some(format!(
-            "the zone {zone} has {count} of the {} etcd members, so etcd stops if that zone fails: spread their hosts over three zones",
+            "the zone {zone} has {count} of the {} etcd members, so etcd stops if that zone fails: spread their hosts over three zones, if you have that many",
             members.len()
         ))
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::HostName;
-use crate::net::kinds::host_name;
+use crate::net::kinds::{host_name, size};
 use crate::reader::kinds::{FilePath, Text, list, mapping, text};
 use crate::reader::{self, declare_mapping};
 
@@ -29,8 +29,12 @@ declare_mapping! {
         pub image: String = required(name()),
         /// Name or ID of the servers' network, which the routers and the brokers must reach.
         pub network: String = required(name()),
-        /// The flavor for each size. Default: the smallest one with enough CPUs and memory, and a root disk of at least 40 GB.
+        /// The flavor for each size. Default: the smallest one with enough CPUs and memory.
         pub flavors: Flavors = defaulted(mapping::<Flavors>(), json!({})),
+        /// The size of the volume from which a server boots if its flavor's disk is missing or too small. Default: 40GiB.
+        pub boot_volume_size: Option<u64> = optional(size(10 << 30, 16 << 40)),
+        /// Name or ID of those volumes' type. etcd needs one on SSDs. Default: the cloud's.
+        pub volume_type: Option<String> = optional(name()),
         /// The availability zones to use. Default: all that are available.
         pub zones: Vec<String> = defaulted(list(name()).of_length(0..=100), json!([])),
         /// Names or IDs of the servers' security groups. Default: a group that the provider creates.

@@ -5,10 +5,11 @@ from functools import cached_property
 from actions import start
 from cloud import Cloud, Json
 from creation import Blueprint, create_server, is_over_quota
-from failures import Failure, NoCapacity, Undecided, log
+from failures import Failure, NoCapacity, Undecided, ZoneFailure, log
 from flavors import Flavors
-from holdings import Holdings, polls, wait_while_listed
+from holdings import Holdings, wait_while_listed
 from lookups import ambiguous_region, available_zones, has_servers, usable_zones
+from polling import polls
 from protocol import Request
 from servers import Server, elect
 from settings import Settings
@@ -16,7 +17,7 @@ from tags import Scope
 
 # Below the broker's default timeout, so that it gets a reason.
 TIMEOUT_SECONDS = 1500
-# How long a server may take to go. After that it is left to `release`.
+# How long a server or a volume may take to go. After that it is left to `release`.
 DELETE_TIMEOUT_SECONDS = 60
 # Creations whose outcome stays unknown, or whose server somebody else deletes.
 SPARE_CREATIONS = 4
@@ -37,6 +38,7 @@ class Acquisition:
         # The zones of the servers that this call has waited for. An older call's failure says nothing about a zone today.
         self.awaited: dict[str, str] = {}
         self.failures_by_zone: dict[str, str] = {}
+        self.joins_group = request.has_peers()
         self.creations = 0
         self.last_setback = "its servers were deleted while they were built"
         self.no_capacity: NoCapacity | None = None
@@ -70,7 +72,7 @@ class Acquisition:
             elif host.status in ("ACTIVE", "VERIFY_RESIZE"):
                 surplus = holdings.without(host)
                 surplus.delete(self.cloud)
-                if not self.should_wait_for(surplus.servers):
+                if not self.should_wait_for([it.id for it in surplus.servers] + [it.id for it in surplus.volumes]):
                     return self.describe(host, holdings)
             elif host.task is None:
                 start(self.cloud, host)
@@ -82,21 +84,24 @@ class Acquisition:
         for server in holdings.servers:
             if failure := server.build_failure(self.cloud.now()):
                 failed.append(server)
-                if server.id in self.awaited or server.status == "BUILD":
+                if "ServerGroup" in failure:
+                    # Nova accepts a group whose policy its scheduler is not configured for.
+                    self.joins_group = False
+                elif server.id in self.awaited or server.status == "BUILD":
                     self.failures_by_zone[self.awaited.get(server.id, server.zone)] = failure
                 if not server.is_leaving():
                     log(f"{server} has failed, and is deleted: {failure}")
         # A deleted server may still have been attaching its port, so that goes only afterwards.
         Holdings(failed, []).delete(self.cloud)
-        return self.should_wait_for(failed)
+        return self.should_wait_for([it.id for it in failed])
 
-    def should_wait_for(self, leaving: list[Server]) -> bool:
+    def should_wait_for(self, leaving_ids: list[str]) -> bool:
         now = self.cloud.now()
-        waited = [now - self.leaving_since.setdefault(it.id, now) for it in leaving]
+        waited = [now - self.leaving_since.setdefault(it, now) for it in leaving_ids]
         return any(it < DELETE_TIMEOUT_SECONDS for it in waited)
 
     def create(self, holdings: Holdings) -> None:
-        """Leaves other ports alone until it gives up or needs their quota: a concurrent call may be about to use one."""
+        """Leaves other ports and volumes alone until it gives up or needs their quota: a concurrent call may be about to use one."""
         untried = [it for it in self.zones if it not in self.failures_by_zone]
         if not untried:
             holdings.delete(self.cloud)
@@ -112,10 +117,13 @@ class Acquisition:
         self.creations += 1
         self.no_capacity = None
         try:
-            self.awaited[create_server(self.cloud, self.settings, self.request, self.blueprint, untried[0])] = untried[0]
+            self.awaited[create_server(self.cloud, self.settings, self.request, self.blueprint, untried[0], self.joins_group)] = untried[0]
             wait_while_listed(self.cloud, self.scope, status="BUILD")
         except NoCapacity as error:
             self.no_capacity = error
+        except ZoneFailure as error:
+            log(str(error))
+            self.failures_by_zone[untried[0]] = str(error)
         except Undecided as error:
             log(str(error))
             self.last_setback = str(error)
@@ -130,7 +138,7 @@ class Acquisition:
             "address": address,
             "host_key": host.host_key,
             "zone": host.zone or None,
-            "sizes": self.flavors.sizes_for(host.flavor),
+            "sizes": self.flavors.sizes_for(host.flavor, host.boot_volume_id is not None),
             "cloud_init": True,
             "location": self.cloud.location(),
         }

@@ -3,17 +3,25 @@
 from dataclasses import dataclass, field
 from typing import Callable
 
-from cloud import NEUTRON, NOVA, Cloud, Json
+from cloud import CINDER, NEUTRON, NOVA, Cloud, Json
 from failures import Failure, Rejected
-from flavors import MIN_DISK_GB, Flavors
-from lookups import ambiguous_region, available_zones, find_image, find_network, has_servers, usable_zones
-from protocol import SIZES
+from flavors import Flavors
+from holdings import find_owned_servers, uses
+from lookups import ambiguous_region, available_zones, find_image, find_network, has_servers, only_one, usable_zones
+from placement import masters_on_one_hypervisor
+from protocol import MIN_DISK_GB, SIZES
 from security_groups import admits_everything, find_named_groups, find_own_groups
+from servers import Server
 from settings import Settings
+from tags import boot_volume_marks
+from volumes import find_boot_volumes
 
 # QUIC and IPv6 count on packets of 1280 bytes. Pods have what VXLAN, and WireGuard if it is on, leave of the network's MTU.
 MIN_MTU = 1280 + 50
 MIN_ENCRYPTED_MTU = MIN_MTU + 60
+
+# The broker's default timeout. A younger volume may belong to an order in progress.
+LEFTOVER_AGE_SECONDS = 1800
 
 # Nova's names for a limit and its use, what they count, and what the smallest host needs.
 COMPUTE_QUOTAS = [
@@ -39,9 +47,11 @@ class Inspection:
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     image: Json = field(default_factory=lambda: {"min_disk": 0, "min_ram": 0})
+    needs_boot_volumes: bool = False
 
     def run(self) -> None:
-        parts: list[Callable[[], None]] = [self.credentials, self.region, self.read_image, self.flavors, self.network, self.zones, self.security_groups, self.quotas]
+        parts: list[Callable[[], None]] = [self.credentials, self.region, self.read_image, self.flavors, self.network, self.zones, self.security_groups]
+        parts += [self.quotas, self.boot_volumes, self.existing_hosts]
         for part in parts:
             try:
                 part()
@@ -73,15 +83,17 @@ class Inspection:
         flavors = Flavors.fetch(self.cloud, self.settings.flavors)
         for size in SIZES:
             try:
-                flavor = flavors.choose(size, self.image["min_disk"])
+                flavor, needs_boot_volume = flavors.choose_for_creation(size, self.image["min_disk"])
             except Failure as failure:
                 # A catalog need not offer the larger sizes.
                 (self.problems if size in flavors.named or size == "small" else self.warnings).append(str(failure))
                 continue
             advice = f"set `openstack.flavors.{size}` to another"
-            if flavor.disk_gb < self.image["min_disk"] or flavor.memory_mib < self.image["min_ram"]:
+            self.needs_boot_volumes |= needs_boot_volume
+            disk_gb = max(MIN_DISK_GB, self.image["min_disk"]) if needs_boot_volume else flavor.disk_gb
+            if disk_gb < self.image["min_disk"] or flavor.memory_mib < self.image["min_ram"]:
                 self.problems.append(f"the flavor {flavor.name} has less disk or memory than the image {self.settings.image} needs: {advice}")
-            elif flavor.disk_gb < MIN_DISK_GB:
+            elif disk_gb < MIN_DISK_GB:
                 self.warnings.append(f"the flavor {flavor.name} has only {flavor.disk_gb} GB for the system, images and volumes: {advice}")
 
     def network(self) -> None:
@@ -127,6 +139,45 @@ class Inspection:
             quotas.append(("ports", ports["limit"], ports["used"], 1))
             if not self.settings.security_groups and not find_own_groups(self.cloud, self.settings):
                 quotas.append(("security groups", groups["limit"], groups["used"], 1))
+        self.report_exhausted(quotas)
+        has_no_group = 0 <= limits.get("maxServerGroups", -1) <= limits.get("totalServerGroupsUsed", 0)
+        if has_no_group and len(usable_zones(self.settings.zones, available_zones(self.cloud))) < 3:
+            self.warnings.append(
+                f"the project has used its quota of {limits['maxServerGroups']} server groups, "
+                "so a new cluster's masters may share a hypervisor: have it raised to one for each cluster with several masters"
+            )
+
+    def boot_volumes(self) -> None:
+        if not self.needs_boot_volumes:
+            return
+        size_gb, name = self.settings.boot_volume_gb(self.image["min_disk"]), self.settings.volume_type
+        # Cinder counts each type too.
+        suffixes = {"": ""}
+        if name:
+            types = self.cloud.get_all(CINDER, "/types", "volume_types")
+            name = only_one("volume type", name, "volume_type", [it for it in types if name in (it["id"], it["name"])])["name"]
+            suffixes[f"_{name}"] = f" of the type {name}"
+        usage = self.cloud.get(CINDER, f"/os-quota-sets/{self.cloud.project}", usage="True")["quota_set"]
+        self.report_exhausted([
+            (unit + words, usage[resource + suffix]["limit"], usage[resource + suffix]["in_use"], needed)
+            for suffix, words in suffixes.items()
+            for resource, unit, needed in [("volumes", "volumes", 1), ("gigabytes", "GB of volumes", size_gb)]
+            if resource + suffix in usage
+        ])
+
+    def existing_hosts(self) -> None:
+        servers = [Server.parse(it) for it in find_owned_servers(self.cloud, self.settings.owner)]
+        for keys in masters_on_one_hypervisor(servers):
+            self.warnings.append(f"the masters {', '.join(keys)} share a hypervisor, and fail together: ask the cloud's operator to migrate all but one")
+        for volume in find_boot_volumes(self.cloud, boot_volume_marks(self.settings.owner)):
+            is_unused = not volume.server_ids and not any(uses(it, volume) for it in servers)
+            if is_unused and self.cloud.now() - volume.created > LEFTOVER_AGE_SECONDS:
+                is_surplus = any(it.key == volume.key for it in servers)
+                advice = f"run `openstack volume delete {volume.id}`" if is_surplus else "it may hold that node's data, so leave it to the broker"
+                self.warnings.append(f"no server uses {volume}, which stays until that node is released: {advice}")
+
+    def report_exhausted(self, quotas: list[tuple[str, int, int, int]]) -> None:
+        """Each has its unit, its limit, its use, and what one host needs."""
         exhausted = [
             f"the project uses {used} of its quota of {limit} {unit}, which leaves no room for a host: have it raised"
             for unit, limit, used, needed in quotas

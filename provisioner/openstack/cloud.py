@@ -1,11 +1,11 @@
-"""Requests to Nova, Neutron and Glance, with tokens, retries and paging.
+"""Requests to Nova, Neutron, Glance and Cinder, with tokens, retries and paging.
 
 The SDK only authenticates. Its resource layer differs between releases, and does not tell a rejected request from a lost response.
 """
 
 import random
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from email.utils import parsedate_to_datetime
 from typing import Any, Mapping
 from urllib.parse import parse_qs, urlsplit
@@ -16,8 +16,8 @@ from settings import Settings
 
 Json = dict[str, Any]
 
-# Rocky, of 2018. 2.52 creates a server with its tags, and 2.61 lists a flavor with its extra specs.
-COMPUTE_VERSION = "compute 2.61"
+# Pike, of 2017. It is the first that creates a server with its tags.
+COMPUTE_VERSION = "compute 2.52"
 ATTEMPTS = 6
 REQUEST_TIMEOUT_SECONDS = 60
 MAX_PAUSE_SECONDS = 60
@@ -29,11 +29,14 @@ class Service:
     name: str
     catalog_type: str
     version: str
+    microversion: str | None = None
 
 
-NOVA = Service("Nova", "compute", "v2.1")
+NOVA = Service("Nova", "compute", "v2.1", COMPUTE_VERSION)
 NEUTRON = Service("Neutron", "network", "v2.0")
 GLANCE = Service("Glance", "image", "v2")
+CINDER = Service("Cinder", "block-storage", "v3")
+CINDER_ATTACHMENTS = replace(CINDER, microversion="volume 3.27")
 
 
 class Retry(Exception):
@@ -101,6 +104,9 @@ class Cloud:
         get_access = getattr(self._session.auth, "get_access", None)
         return list(get_access(self._session).role_names) if get_access else []
 
+    def has(self, service: Service) -> bool:
+        return bool(self._region.get_session_endpoint(service.catalog_type))
+
     def get(self, service: Service, path: str, **query: str) -> Json:
         return self._request(service, "GET", path, query, None)
 
@@ -124,7 +130,7 @@ class Cloud:
                 raise
 
     def get_all(self, service: Service, path: str, collection: str, **query: str) -> list[Json]:
-        """Every page of one of Nova's or Neutron's collections."""
+        """Every page of one of Nova's, Neutron's or Cinder's collections."""
         items: list[Json] = []
         marker: dict[str, str] = {}
         restarts = 0
@@ -181,8 +187,8 @@ class Cloud:
         from keystoneauth1 import exceptions
 
         headers = {"X-Auth-Token": self._log_in(), "Accept": "application/json"}
-        if service == NOVA:
-            headers["OpenStack-API-Version"] = COMPUTE_VERSION
+        if service.microversion:
+            headers["OpenStack-API-Version"] = service.microversion
         url, what = self._endpoint(service) + path, f"{method} {path}"
         try:
             response = self._session.request(
@@ -198,6 +204,8 @@ class Cloud:
         if status >= 300:
             kind, message = read_error(content)
             reason = f"{service.name} responded to {what} with status {status} ({message})"
+            if status == 406 and service.microversion:
+                raise Failure(f"{service.name} lacks the microversion {service.microversion} ({message}): ask the cloud's operator to upgrade it")
             if status == 401:
                 self._session.invalidate()
             # Older rate limiters respond with 413.

@@ -1,58 +1,94 @@
-"""Creates one server, with a port of its own."""
+"""Creates one server, with a port of its own, and a boot volume if its flavor needs one."""
 
 from dataclasses import dataclass
 
 from cloud import NEUTRON, NOVA, Cloud, Json
 from failures import Failure, NoCapacity, Rejected, Undecided
 from flavors import Flavors
-from holdings import delete_port
-from lookups import find_image, find_network
+from holdings import delete_port, wait_while_listed
+from lookups import available_zones, find_image, find_network
+from placement import ensure_server_group
+from polling import TURN_SECONDS, turn
 from protocol import Request
 from security_groups import ensure_groups
-from servers import HOST_KEY, KEY, PORT, Port
+from servers import BOOT_VOLUME, HOST_KEY, PORT, Port
 from settings import Settings
-from tags import Scope
+from tags import KEY, Scope
+from volumes import create_boot_volume, discard_volume, read_volume
 
 
 @dataclass(frozen=True)
 class Blueprint:
-    image_id: str
+    image: Json
     flavor_id: str
+    needs_boot_volume: bool
     network_id: str
+    # Nova's guide warns against naming its default zone, which would keep the server from being migrated to a later one.
+    names_zone: bool
 
     @staticmethod
     def resolve(cloud: Cloud, settings: Settings, flavors: Flavors, size: str) -> "Blueprint":
         image = find_image(cloud, settings)
-        return Blueprint(image["id"], flavors.choose(size, image["min_disk"]).id, find_network(cloud, settings)["id"])
+        flavor, needs_boot_volume = flavors.choose_for_creation(size, image["min_disk"])
+        return Blueprint(image, flavor.id, needs_boot_volume, find_network(cloud, settings)["id"], available_zones(cloud) != ["nova"])
 
 
-def create_server(cloud: Cloud, settings: Settings, request: Request, blueprint: Blueprint, zone: str) -> str:
-    """Returns its ID. After `Undecided`, the port or the server may exist.
+def create_server(cloud: Cloud, settings: Settings, request: Request, blueprint: Blueprint, zone: str, joins_group: bool) -> str:
+    """Returns its ID. After `Undecided`, the port, the volume or the server may exist.
 
-    No port is offered to two servers: when one of them failed or was deleted, Nova would detach the port from the other.
+    No port or volume is offered to two servers: when one of them failed or was deleted, Nova would take it from the other.
     """
     scope = Scope(settings.owner, request.text("cluster"), request.text("key"))
     metadata: Json = {KEY: scope.key, HOST_KEY: request.text("host_key")}
     server: Json = {
         "name": scope.key,
-        "imageRef": blueprint.image_id,
         "flavorRef": blueprint.flavor_id,
-        "availability_zone": zone,
         "tags": scope.server_tags(),
         "user_data": request.encoded_user_data(),
         "config_drive": True,
+        "metadata": metadata,
     }
-    port_id = create_usable_port(cloud, settings, scope, blueprint.network_id, request.texts("reserved_addresses"))
-    server |= {"networks": [{"port": port_id}], "metadata": {**metadata, PORT: port_id}}
+    if blueprint.names_zone:
+        server["availability_zone"] = zone
+    metadata[PORT] = port_id = create_usable_port(cloud, settings, scope, blueprint.network_id, request.texts("reserved_addresses"))
+    server["networks"] = [{"port": port_id}]
+    group_id = ensure_server_group(cloud, scope) if joins_group else None
+    if blueprint.needs_boot_volume:
+        try:
+            metadata[BOOT_VOLUME] = volume_id = create_boot_volume(cloud, settings, scope, blueprint.image, zone)
+        except Failure:
+            delete_port(cloud, port_id)
+            raise
+        root = {"boot_index": 0, "uuid": volume_id, "source_type": "volume", "destination_type": "volume", "delete_on_termination": True}
+        server["block_device_mapping_v2"] = [root]
+    else:
+        server["imageRef"] = blueprint.image["id"]
+    if group_id is None:
+        return submit(cloud, scope, server, {})
+    # The scheduler learns where a group's member is only once that is built.
+    with turn(f"{group_id} {zone}"):
+        server_id = submit(cloud, scope, server, {"os:scheduler_hints": {"group": group_id}})
+        wait_while_listed(cloud, scope, TURN_SECONDS, status="BUILD")
+    return server_id
+
+
+def submit(cloud: Cloud, scope: Scope, server: Json, hints: Json) -> str:
+    """If Nova rejects the server, its port and its volume are deleted."""
     try:
-        return str(cloud.post(NOVA, "/servers", {"server": server})["server"]["id"])
+        return str(cloud.post(NOVA, "/servers", {"server": server, **hints})["server"]["id"])
     except Rejected as error:
+        port_id, volume_id = server["metadata"][PORT], server["metadata"].get(BOOT_VOLUME)
+        # A concurrent call has deleted either as surplus.
+        is_gone = port_id in str(error) and "found" in str(error)
         delete_port(cloud, port_id)
+        if volume_id:
+            volume = read_volume(cloud, volume_id)
+            is_gone |= volume is None or volume.status == "deleting"
+            discard_volume(cloud, volume_id)
         if is_over_quota(str(error)):
             raise NoCapacity(f"the project's quota has no room for {scope.key}, because {error}: have it raised") from None
-        # A concurrent call has deleted it as surplus.
-        if port_id in str(error) and "found" in str(error):
-            raise Undecided(f"the port of {scope.key} is gone, because {error}: try again") from None
+        if is_gone:
+            raise Undecided(f"the port or the boot volume of {scope.key} is gone, because {error}: try again") from None
         raise Failure(f"the server of {scope.key} cannot be created, because {error}: run `provisioner platform check`") from None
 
 

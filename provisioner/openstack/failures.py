@@ -25,6 +25,10 @@ class Undecided(Failure):
     """A change got no usable response, or met a concurrent one. Only a new look at the cloud tells what is left to do."""
 
 
+class ZoneFailure(Failure):
+    """A server cannot be created in this zone, but may be in another."""
+
+
 class Rejected(Failure):
     """A service responded with an error, and the request had no effect."""
 

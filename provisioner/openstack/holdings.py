@@ -1,15 +1,15 @@
-"""Finds and deletes the servers and ports of a cluster or a key. Nothing else deletes either."""
+"""Finds and deletes the servers, ports and boot volumes of a cluster or a key."""
 
-import time
-from dataclasses import dataclass
-from typing import Iterator
+from dataclasses import dataclass, field
+from itertools import compress
 
 from cloud import NEUTRON, NOVA, Cloud, Json
 from failures import Failure, Rejected, log
+from polling import polls
 from servers import Port, Server
-from tags import Scope
+from tags import Scope, boot_volume_marks, tag
+from volumes import BootVolume, delete_volume, find_boot_volumes
 
-MAX_POLL_INTERVAL_SECONDS = 5
 # How long a caller goes without a full look.
 BRIEF_WAIT_SECONDS = 20
 FAULT_TIMEOUT_SECONDS = 2
@@ -19,14 +19,25 @@ FAULT_TIMEOUT_SECONDS = 2
 class Holdings:
     servers: list[Server]
     ports: list[Port]
+    volumes: list[BootVolume] = field(default_factory=list)
 
     @staticmethod
     def find(cloud: Cloud, scope: Scope) -> "Holdings":
+        # First, so that the server of an attached volume is listed too.
+        volumes = find_boot_volumes(cloud, boot_volume_marks(scope.owner, scope.cluster, scope.key))
+        found = Holdings.find_without_volumes(cloud, scope)
+        own = {it.id for it in found.servers}
+        # A volume stays with a foreign or soft-deleted server that has it.
+        is_free = [all(it in own or cloud.find(NOVA, f"/servers/{it}") is None for it in volume.server_ids) for volume in volumes]
+        return Holdings(found.servers, found.ports, list(compress(volumes, is_free)))
+
+    @staticmethod
+    def find_without_volumes(cloud: Cloud, scope: Scope) -> "Holdings":
         tags = scope.server_tags()
         listed = cloud.get_all(NOVA, "/servers/detail", "servers", tags=",".join(tags))
         servers = {it["id"]: Server.parse(with_fault(cloud, it)) for it in listed if exists(it) and is_tagged(it, tags)}
         ports = []
-        for port in find_ports(cloud, scope):
+        for port in find_ports(cloud, scope.port_description(), scope.key):
             # A listing silently omits the servers of a cell that is down. A request for one of them fails, as it should.
             is_unlisted = port.device_id and port.device_id not in servers
             found = cloud.find(NOVA, f"/servers/{port.device_id}") if is_unlisted else None
@@ -40,10 +51,11 @@ class Holdings:
 
     def without(self, server: Server) -> "Holdings":
         ports = [it for it in self.ports if it.id != server.port_id and it.device_id != server.id]
-        return Holdings([it for it in self.servers if it.id != server.id], ports)
+        volumes = [it for it in self.volumes if not uses(server, it)]
+        return Holdings([it for it in self.servers if it.id != server.id], ports, volumes)
 
     def is_empty(self) -> bool:
-        return not self.servers and not self.ports
+        return not self.servers and not self.ports and not self.volumes
 
     def delete(self, cloud: Cloud) -> None:
         """Takes the next step. A port outlives its server, so that it can reveal one that a listing omits."""
@@ -53,13 +65,27 @@ class Holdings:
         for port in self.ports:
             if all(port.id != it.port_id and port.device_id != it.id for it in self.servers):
                 delete_port(cloud, port.id)
+        for volume in self.volumes:
+            if not any(uses(it, volume) for it in self.servers):
+                delete_volume(cloud, volume)
 
 
-def find_ports(cloud: Cloud, scope: Scope) -> list[Port]:
+def find_owned_servers(cloud: Cloud, owner: str) -> list[Json]:
+    """Those of all clusters."""
+    tags = [tag("owner", owner)]
+    listed = cloud.get_all(NOVA, "/servers/detail", "servers", tags=tags[0])
+    return [it for it in listed if exists(it) and is_tagged(it, tags)]
+
+
+def uses(server: Server, volume: BootVolume) -> bool:
+    return volume.id == server.boot_volume_id or server.id in volume.server_ids
+
+
+def find_ports(cloud: Cloud, description: str, key: str | None = None) -> list[Port]:
     # An administrator's token would list the ports of all projects.
-    marks = {"project_id": cloud.project, "description": scope.port_description()}
-    if scope.key is not None:
-        marks["name"] = scope.key
+    marks = {"project_id": cloud.project, "description": description}
+    if key is not None:
+        marks["name"] = key
     listed = cloud.get_all(NEUTRON, "/ports", "ports", **marks)
     return [Port.parse(port) for port in listed if all(port.get(name) == value for name, value in marks.items())]
 
@@ -94,17 +120,8 @@ def delete_port(cloud: Cloud, port_id: str) -> None:
     cloud.delete(NEUTRON, f"/ports/{port_id}")
 
 
-def wait_while_listed(cloud: Cloud, scope: Scope, **filters: str) -> None:
+def wait_while_listed(cloud: Cloud, scope: Scope, timeout_seconds: float = BRIEF_WAIT_SECONDS, /, **filters: str) -> None:
     """Waits briefly while the scope has such a server. Unlike `Holdings.find`, this costs Neutron nothing."""
-    for _ in polls(BRIEF_WAIT_SECONDS):
+    for _ in polls(timeout_seconds):
         if not cloud.get(NOVA, "/servers", tags=",".join(scope.server_tags()), **filters)["servers"]:
             return
-
-
-def polls(timeout_seconds: float) -> Iterator[None]:
-    """Yields at once, and then at growing intervals until the timeout."""
-    began = time.monotonic()
-    yield
-    while (elapsed := time.monotonic() - began) < timeout_seconds:
-        time.sleep(min(1 + elapsed / 10, MAX_POLL_INTERVAL_SECONDS))
-        yield

@@ -13,6 +13,8 @@ MAX_USER_DATA_BYTES = 65535
 
 # The least CPUs and MiB of memory.
 SIZES = {"small": (2, 4096), "medium": (4, 8192), "large": (8, 16384)}
+# The root disk that a host gets by default, at least.
+MIN_DISK_GB = 40
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,11 @@ class Request:
         if size not in SIZES:
             raise InvalidCall(f"the request has the unknown size {size}: use {', '.join(SIZES)}")
         return size
+
+    def has_peers(self) -> bool:
+        """Whether the host is one of several masters."""
+        count = self.fields.get("masters")
+        return self.fields.get("role") == "master" and isinstance(count, int) and count > 1
 
     def texts(self, name: str) -> list[str]:
         values = self.fields.get(name) or []

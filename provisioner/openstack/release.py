@@ -1,13 +1,15 @@
 """`clusters`, `list` and `release`, with which the broker finds and removes everything that `acquire` has created."""
 
-from cloud import NOVA, Cloud, Json
+from cloud import Cloud, Json
 from failures import Failure
-from holdings import Holdings, exists, is_tagged, polls, wait_while_listed
+from holdings import Holdings, find_owned_servers, wait_while_listed
 from lookups import available_zones, usable_zones
+from placement import delete_unused_server_groups
+from polling import polls
 from protocol import Request
 from servers import elect
 from settings import Settings
-from tags import Scope, tag, tagged_values
+from tags import Scope, tagged_values
 
 TIMEOUT_SECONDS = 600
 # A hypervisor that fails to delete a server puts it into ERROR, again and again.
@@ -15,9 +17,7 @@ MAX_DELETIONS = 3
 
 
 def list_clusters(cloud: Cloud, settings: Settings, _request: Request) -> Json:
-    owner = tag("owner", settings.owner)
-    listed = cloud.get_all(NOVA, "/servers/detail", "servers", tags=owner)
-    own = [it for it in listed if exists(it) and is_tagged(it, [owner])]
+    own = find_owned_servers(cloud, settings.owner)
     return {"clusters": sorted({name for server in own for name in tagged_values("cluster", server["tags"])})}
 
 
@@ -29,13 +29,13 @@ def list_hosts(cloud: Cloud, settings: Settings, request: Request) -> Json:
         "zones": usable_zones(settings.zones, available_zones(cloud)),
         "stopped": sorted(it.key for it in holdings.servers if it.is_stopped()),
         # A deleted server leaves its port detached, and a soft-deleted one does not. Another project's credentials list neither.
-        "lost": sorted({it.key for it in holdings.ports if not it.device_id} - {it.key for it in holdings.servers}),
+        "lost": sorted({it.key for it in holdings.ports if not it.device_id} - {it.key for it in holdings.servers} - {it.key for it in holdings.volumes}),
     }
 
 
 def ids_by_key(holdings: Holdings, now: float) -> dict[str, str]:
-    """A key that has nothing but a port is listed with the port's ID."""
-    ids = {it.key: it.id for it in holdings.ports}
+    """A key that has no server is listed with the ID of a port or a volume."""
+    ids = {it.key: it.id for it in holdings.volumes} | {it.key: it.id for it in holdings.ports}
     for server in holdings.servers:
         ids[server.key] = (elect([it for it in holdings.servers if it.key == server.key], now) or server).id
     return ids
@@ -55,7 +55,10 @@ def release(cloud: Cloud, settings: Settings, request: Request) -> Json:
             # A creation that was still under way may have used one of them.
             holdings = Holdings.find(cloud, scope)
         if holdings.is_empty():
+            delete_unused_server_groups(cloud, settings.owner)
             return {}
+        if stuck := next((it for it in holdings.volumes if it.status == "error_deleting"), None):
+            raise Failure(f"Cinder fails to delete {stuck}: ask the cloud's operator")
         for server in holdings.servers:
             if not server.is_leaving():
                 if deletions.count(server.id) == MAX_DELETIONS:
@@ -63,4 +66,4 @@ def release(cloud: Cloud, settings: Settings, request: Request) -> Json:
                 deletions.append(server.id)
         holdings.delete(cloud)
         wait_while_listed(cloud, scope)
-    raise Failure(f"the server of {scope.key} still exists after {TIMEOUT_SECONDS // 60} minutes: ask the cloud's operator")
+    raise Failure(f"the server or the boot volume of {scope.key} still exists after {TIMEOUT_SECONDS // 60} minutes: ask the cloud's operator")

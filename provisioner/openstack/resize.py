@@ -5,7 +5,8 @@ from cloud import NOVA, Cloud, Json
 from creation import is_over_quota
 from failures import Failure, NoCapacity, Rejected
 from flavors import Flavors
-from holdings import Holdings, polls
+from holdings import Holdings
+from polling import polls
 from protocol import Request
 from servers import Server
 from settings import Settings
@@ -23,12 +24,12 @@ def resize(cloud: Cloud, settings: Settings, request: Request) -> Json:
     flavors = Flavors.fetch(cloud, settings.flavors)
     is_accepted, requests = False, 0
     for _ in polls(TIMEOUT_SECONDS):
-        server = next((it for it in Holdings.find(cloud, scope).servers if it.id == server_id), None)
+        server = next((it for it in Holdings.find_without_volumes(cloud, scope).servers if it.id == server_id), None)
         if server is None:
             raise Failure(f"{scope.key} has no server {server_id}: replace the node")
         if server.task is not None or server.status == "BUILD":
             continue
-        flavor = flavors.choose_for_resize(size, server.flavor)
+        flavor = flavors.choose_for_resize(size, server.flavor, server.boot_volume_id is not None)
         try:
             if server.status == "VERIFY_RESIZE":
                 act(cloud, server, {"confirmResize": None})

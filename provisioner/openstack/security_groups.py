@@ -3,11 +3,17 @@
 The project's `default` group is never used, because it would admit tenants to every other server in that group.
 """
 
+from datetime import datetime
+
 from cloud import NEUTRON, Cloud, Json
 from failures import Failure, Rejected, Undecided
 from lookups import filter_for, only_one
+from polling import turn
 from settings import Settings
 from tags import tag
+
+# Neutron can delete a group while a port is created with it, and that port then has none. No order takes this long.
+DUPLICATE_AGE_SECONDS = 1800
 
 
 def find_named_groups(cloud: Cloud, settings: Settings) -> list[Json]:
@@ -23,7 +29,7 @@ def find_named_groups(cloud: Cloud, settings: Settings) -> list[Json]:
 
 
 def find_own_groups(cloud: Cloud, settings: Settings) -> list[Json]:
-    """The oldest first. Concurrent first orders can each create one."""
+    """The oldest first. A request that arrives late can create a second one."""
     marks = {"project_id": cloud.project, "description": tag("owner", settings.owner)}
     listed = cloud.get_all(NEUTRON, "/security-groups", "security_groups", **marks)
     own = [group for group in listed if all(group.get(name) == value for name, value in marks.items())]
@@ -36,8 +42,10 @@ def ensure_groups(cloud: Cloud, settings: Settings) -> list[str]:
         return [it["id"] for it in find_named_groups(cloud, settings)]
     groups = find_own_groups(cloud, settings)
     if not groups:
-        fields = {"name": f"gatehouse-{settings.owner}"[:255], "description": tag("owner", settings.owner)}
-        cloud.post(NEUTRON, "/security-groups", {"security_group": fields})
+        with turn(tag("owner", settings.owner)):
+            if not find_own_groups(cloud, settings):
+                fields = {"name": f"gatehouse-{settings.owner}"[:255], "description": tag("owner", settings.owner)}
+                cloud.post(NEUTRON, "/security-groups", {"security_group": fields})
         groups = find_own_groups(cloud, settings)
     if not groups:
         raise Undecided("Neutron does not list the security group that it has just created: try again")
@@ -46,6 +54,8 @@ def ensure_groups(cloud: Cloud, settings: Settings) -> list[str]:
         if not any(admits_everything(it, direction) for it in group["security_group_rules"]):
             add_rule(cloud, group["id"], direction)
     for duplicate in duplicates:
+        if cloud.now() - datetime.fromisoformat(duplicate["created_at"]).timestamp() < DUPLICATE_AGE_SECONDS:
+            continue
         try:
             cloud.delete(NEUTRON, f"/security-groups/{duplicate['id']}")
         except Rejected as error:

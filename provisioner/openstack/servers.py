@@ -5,11 +5,12 @@ from datetime import datetime
 
 from cloud import Json, excerpt
 from flavors import Flavor
+from tags import KEY
 
 # Names in a server's metadata. A tag is too short for these values.
-KEY = "gatehouse-key"
 HOST_KEY = "gatehouse-host-key"
 PORT = "gatehouse-port"
+BOOT_VOLUME = "gatehouse-boot-volume"
 
 # Enough to copy an image to a hypervisor, and a third of the broker's default timeout.
 BUILD_TIMEOUT_SECONDS = 600
@@ -21,7 +22,10 @@ class Server:
     key: str
     host_key: str | None
     port_id: str | None
+    boot_volume_id: str | None
     zone: str
+    # A digest that is the same for a project's servers on one hypervisor, or empty.
+    hypervisor: str
     flavor: Flavor
     status: str
     # What Nova is doing with it, if anything.
@@ -39,6 +43,8 @@ class Server:
             key=metadata.get(KEY, fields["name"]),
             host_key=metadata.get(HOST_KEY),
             port_id=metadata.get(PORT),
+            boot_volume_id=metadata.get(BOOT_VOLUME),
+            hypervisor=fields.get("hostId") or "",
             zone=fields.get("OS-EXT-AZ:availability_zone") or "",
             flavor=Flavor.parse(fields["flavor"]),
             status=fields["status"],

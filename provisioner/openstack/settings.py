@@ -1,9 +1,11 @@
 """The `openstack` section, which the provisioner has validated and written as JSON."""
 
 import json
+import math
 from dataclasses import dataclass
 
 from failures import InvalidCall
+from protocol import MIN_DISK_GB
 
 
 @dataclass(frozen=True)
@@ -22,6 +24,12 @@ class Settings:
     flavors: dict[str, str]
     zones: list[str]
     security_groups: list[str]
+    # None selects the cloud's default.
+    volume_type: str | None
+    boot_volume_bytes: int
+
+    def boot_volume_gb(self, image_min_disk_gb: int) -> int:
+        return max(math.ceil(self.boot_volume_bytes / 2**30), image_min_disk_gb)
 
     @staticmethod
     def read(path: str) -> "Settings":
@@ -39,6 +47,8 @@ class Settings:
                 flavors={size: name for size, name in (fields.get("flavors") or {}).items() if name},
                 zones=fields.get("zones") or [],
                 security_groups=fields.get("security_groups") or [],
+                volume_type=fields.get("volume_type"),
+                boot_volume_bytes=fields.get("boot_volume_size") or MIN_DISK_GB << 30,
             )
         except (OSError, ValueError, KeyError) as error:
             raise InvalidCall(f"the settings in {path} are unusable ({error!r}): run the provider as `provisioner openstack`") from None

@@ -12,7 +12,7 @@ from tags import Scope
 def start_hosts(cloud: Cloud, settings: Settings, request: Request) -> Json:
     keys = request.texts("keys")
     failures = []
-    for server in Holdings.find(cloud, Scope(settings.owner, request.text("cluster"))).servers:
+    for server in Holdings.find_without_volumes(cloud, Scope(settings.owner, request.text("cluster"))).servers:
         if server.key in keys and server.is_stopped():
             try:
                 start(cloud, server)

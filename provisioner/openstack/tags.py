@@ -1,4 +1,4 @@
-"""The marks by which the provider finds its servers and ports. Each is set by the request that creates the object."""
+"""The marks by which the provider finds its servers, ports and boot volumes. Each is set by the request that creates the object."""
 
 import hashlib
 import re
@@ -6,6 +6,9 @@ from dataclasses import dataclass
 
 # Nova's limit. It also forbids commas and slashes, and its database ignores case.
 MAX_TAG_CHARACTERS = 60
+
+# The name of the key in the metadata of a server or a volume.
+KEY = "gatehouse-key"
 
 
 @dataclass(frozen=True)
@@ -23,6 +26,12 @@ class Scope:
     def port_description(self) -> str:
         """Neutron tags a port only in a second request. So the description has the owner and the cluster, and the name is the key."""
         return f"{tag('owner', self.owner)} {tag('cluster', self.cluster)}"
+
+
+def boot_volume_marks(owner: str, cluster: str | None = None, key: str | None = None) -> dict[str, str]:
+    """A volume has metadata in place of tags."""
+    marks = {"gatehouse-use": "boot", "gatehouse-owner": owner, "gatehouse-cluster": cluster, KEY: key}
+    return {name: value for name, value in marks.items() if value is not None}
 
 
 def tag(kind: str, value: str) -> str:

@@ -50,7 +50,7 @@ enum OpenStackCommand {
     Start,
     /// Provider protocol: resize a server
     Resize,
-    /// Provider protocol: delete a server and its port
+    /// Provider protocol: delete a server with its port and boot volume
     Release,
 }
 

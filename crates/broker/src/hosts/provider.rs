@@ -39,6 +39,9 @@ pub struct Acquire {
     pub role: Role,
     /// The smallest acceptable size.
     pub size: Size,
+    /// How many masters the cluster is to have. Several should not share a hypervisor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masters: Option<usize>,
     /// How many hosts the tenant may have, with those that it has released and that are not reinstalled yet. Only a provider that
     /// keeps such hosts has to check it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -243,6 +246,7 @@ impl Provider<'_> {
             role,
             // The size is a minimum, so the smallest one resizes nothing.
             size: Size::Small,
+            masters: None,
             tenant_limit: None,
             zones: Vec::new(),
             reserved_addresses: Vec::new(),

@@ -71,6 +71,7 @@ fn fill_slot(
         tenant: cluster.tenant.clone(),
         role,
         size: slot.initial_size,
+        masters: (role == Role::Master).then(|| session.shape.count(role)),
         tenant_limit: Some(tenant_limit),
         zones: zones.to_vec(),
         reserved_addresses: Vec::from_iter(hosts.map(|host| host.address)),

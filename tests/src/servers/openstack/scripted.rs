@@ -1,4 +1,4 @@
-//! A scripted Keystone, Nova, Neutron and Glance in one server, for the provider's quick tests.
+//! A scripted Keystone, Nova, Neutron, Glance and Cinder in one server, for the provider's quick tests.
 //!
 //! Like the real services, it accepts any number of objects with one name. It lists one object on each page, and ignores filters
 //! other than `status`, as Nova does with those that it does not allow.
@@ -70,6 +70,11 @@ impl ScriptedCloud {
         self.objects.lock().expect("no panic").created_servers
     }
 
+    /// Replaces a collection. That of `services` is the catalog.
+    pub fn set(&self, collection: &str, objects: Vec<Value>) {
+        *self.objects.lock().expect("no panic").of(collection) = objects;
+    }
+
     /// The objects of a collection, such as `servers`.
     #[must_use]
     pub fn all(&self, collection: &str) -> Vec<Value> {
@@ -89,7 +94,8 @@ impl Objects {
                 {"id": "small", "name": "small", "vcpus": 2, "ram": 4096, "disk": 40},
             ],
             "images": [{"id": "image", "status": "active", "min_disk": 0}],
-            "networks": [{"id": "network"}],
+            "networks": [{"id": "network", "subnets": ["subnet"]}],
+            "services": [["compute", "v2.1"], ["network", "v2.0"], ["image", "v2"], ["volumev3", "v3"]],
         }))?;
         Ok(Self {
             collections,
@@ -119,30 +125,55 @@ impl Objects {
             Fault::LoseRequest => Vec::new(),
             _ => {
                 let body = self.respond(&request, client.local_addr()?)?;
-                let mut response = Message::new("HTTP/1.1 200 OK".to_owned(), body.to_string());
+                let status = if body.is_null() {
+                    "404 Not Found"
+                } else {
+                    "200 OK"
+                };
+                let mut response = Message::new(format!("HTTP/1.1 {status}"), body.to_string());
                 response.set_header("x-subject-token", "token");
-                response.set_header("openstack-api-version", "compute 2.61");
+                let version = request.header("openstack-api-version");
+                response.set_header("openstack-api-version", &version.unwrap_or_default());
                 fault.spoil(response)
             }
         };
         Ok(client.write_all(&bytes)?)
     }
 
+    /// `null` if the object does not exist.
     fn respond(&mut self, request: &Message, address: SocketAddr) -> Result<Value> {
         let (method, rest) = request.line.split_once(' ').context("no method")?;
         let target = rest.trim_end_matches(" HTTP/1.1");
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let path = path.replace('-', "_");
+        let path = path
+            .replace('-', "_")
+            .replace("os_server_groups", "server_groups");
         let segments = Vec::from_iter(path.split('/').skip(2));
         Ok(match (method, &segments[..]) {
-            ("POST", ["auth", "tokens"]) => token(address),
+            ("POST", ["auth", "tokens"]) => token(address, self.of("services")),
             ("GET", ["os_availability_zone"]) => {
                 json!({"availabilityZoneInfo": [{"zoneName": "a", "zoneState": {"available": true}}]})
             }
             ("GET", [collection] | [collection, "detail"]) => self.page(collection, query),
+            ("GET", ["flavors", id, "os_extra_specs"]) => {
+                let specs = self.find("flavors", &json!(id))?["specs"].as_object();
+                json!({"extra_specs": specs.cloned().unwrap_or_default()})
+            }
+            ("GET", [collection, id]) => self.find(collection, &json!(id)).map_or(
+                Value::Null,
+                |it| json!({collection.trim_end_matches('s'): it}),
+            ),
             ("POST", [collection]) => self.create(collection, &request.body)?,
             ("DELETE", [collection, id]) => {
                 self.of(collection).retain(|it| it["id"] != *id);
+                // As Nova does when it fails to delete a server's volume.
+                for volume in self
+                    .of("volumes")
+                    .iter_mut()
+                    .filter(|it| it["attachments"][0]["server_id"] == *id)
+                {
+                    (volume["status"], volume["attachments"]) = (json!("available"), json!([]));
+                }
                 for port in self
                     .of("ports")
                     .iter_mut()
@@ -165,7 +196,8 @@ impl Objects {
         if let Some(marker) = parameters.get("marker") {
             listed.find(|it| it["id"] == *marker);
         }
-        let first = listed.next();
+        let offset = parameters.get("offset").and_then(|it| it.parse().ok());
+        let first = listed.nth(offset.unwrap_or(0));
         let next = first.and_then(|it| it["id"].as_str());
         let link =
             next.map(|id| json!({"rel": "next", "href": format!("http://wrong/?marker={id}")}));
@@ -174,7 +206,8 @@ impl Objects {
 
     fn create(&mut self, collection: &str, body: &str) -> Result<Value> {
         let kind = collection.trim_end_matches('s');
-        let mut object = serde_json::from_str::<Value>(body)?[kind].take();
+        let mut body: Value = serde_json::from_str(body)?;
+        let mut object = body[kind].take();
         self.created += 1;
         object["id"] = json!(format!("{:03}", self.created));
         object["project_id"] = json!(PROJECT);
@@ -186,7 +219,19 @@ impl Objects {
                 object["created"] = json!("2027-01-01T00:00:00Z");
                 self.find("ports", &object["networks"][0]["port"])?["device_id"] =
                     object["id"].clone();
+                object["group"] = body["os:scheduler_hints"]["group"].take();
+                if let Ok(volume) =
+                    self.find("volumes", &object["block_device_mapping_v2"][0]["uuid"])
+                {
+                    volume["status"] = json!("in-use");
+                    volume["attachments"] = json!([{"server_id": object["id"]}]);
+                }
             }
+            "volume" => {
+                (object["status"], object["attachments"]) = (json!("available"), json!([]));
+                object["created_at"] = json!("2027-01-01T00:00:00.000000");
+            }
+            "server_group" => object["members"] = json!([]),
             "port" => {
                 object["device_id"] = json!("");
                 object["fixed_ips"] = json!([{"ip_address": format!("192.0.2.{}", self.created)}]);
@@ -209,10 +254,10 @@ impl Objects {
     }
 }
 
-fn token(address: SocketAddr) -> Value {
-    let catalog = [("compute", "v2.1"), ("network", "v2.0"), ("image", "v2")].map(|(kind, version)| {
-        let url = format!("http://{address}/{version}");
-        json!({"type": kind, "endpoints": [{"interface": "public", "region_id": "one", "region": "one", "url": url}]})
-    });
+fn token(address: SocketAddr, services: &[Value]) -> Value {
+    let catalog = Vec::from_iter(services.iter().map(|service| {
+        let url = format!("http://{address}/{}", service[1].as_str().unwrap_or_default());
+        json!({"type": service[0], "endpoints": [{"interface": "public", "region_id": "one", "region": "one", "url": url}]})
+    }));
     json!({"token": {"methods": ["application_credential"], "expires_at": "2999-01-01T00:00:00Z", "project": {"id": PROJECT}, "catalog": catalog}})
 }

@@ -4,7 +4,9 @@ mod faults;
 mod findings;
 mod life;
 mod named;
+mod placement;
 mod seeded;
+mod volumes;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -137,9 +139,10 @@ fn release(cloud: &OpenStack, key: &str) {
     let released = direct(cloud).succeed("release", &request(key, &[]));
     released.unwrap();
     assert_eq!(counts(cloud, key), (0, 0), "{key} is leaked");
+    assert_eq!(cloud.volumes(key).unwrap(), [Value::Null; 0]);
 }
 
-/// Objects that look like those of a key: another platform's host, and a server and a port of the project's users.
+/// Objects that look like those of a key: another platform's host, and a server, a port and a volume of the project's users.
 struct Foreign {
     key: String,
     before: Vec<Value>,
@@ -160,7 +163,10 @@ impl Foreign {
         let untagged = cloud.member.create(Api::Nova, "server", fields).unwrap();
         let port = json!({"name": key, "network_id": network});
         cloud.member.create(Api::Neutron, "port", port).unwrap();
+        let volume = json!({"name": key, "size": 1, "metadata": {"gatehouse-key": key}});
+        cloud.member.create(Api::Cinder, "volume", volume).unwrap();
         let mut other = direct(cloud);
+        other.settings["flavors"] = json!({"small": "diskless"});
         other.settings["owner"] = json!("k8s.example.org.uk");
         acquire(&other, key, &[]);
         until("the foreign server to run", || {
@@ -172,9 +178,11 @@ impl Foreign {
         }
     }
 
-    /// What any change of a server or a port changes.
+    /// What any change of a server, a port or a volume changes.
     fn states(cloud: &OpenStack, key: &str) -> Vec<Value> {
-        let objects = [cloud.servers(key).unwrap(), cloud.ports(key).unwrap()].concat();
+        let objects = [cloud.servers(key), cloud.ports(key), cloud.volumes(key)]
+            .map(Result::unwrap)
+            .concat();
         let fields = ["id", "status", "tags", "flavor", "revision_number"];
         let state = |object: &Value| fields.iter().map(|it| (*it, object[it].clone())).collect();
         objects.iter().map(state).collect()

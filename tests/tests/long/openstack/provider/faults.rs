@@ -14,7 +14,7 @@ use super::{
 };
 
 /// Undoes a change of the cloud, also if its check fails.
-struct Undo<F: FnMut()>(F);
+pub(super) struct Undo<F: FnMut()>(pub(super) F);
 
 impl<F: FnMut()> Drop for Undo<F> {
     fn drop(&mut self) {
@@ -22,11 +22,11 @@ impl<F: FnMut()> Drop for Undo<F> {
     }
 }
 
-fn put(cloud: &OpenStack, api: Api, path: &str, body: Value) {
+pub(super) fn put(cloud: &OpenStack, api: Api, path: &str, body: Value) {
     cloud.admin.send("PUT", api, path, body).unwrap();
 }
 
-fn pause<'a>(cloud: &'a OpenStack, service: &'a str) -> Undo<impl FnMut() + 'a> {
+pub(super) fn pause<'a>(cloud: &'a OpenStack, service: &'a str) -> Undo<impl FnMut() + 'a> {
     let signal = move |name| {
         let kill = format!("kill -{name} $(cat /run/{service}.pid)");
         cloud.run(&kill).unwrap();

@@ -22,13 +22,13 @@ pub(super) fn wrong_settings_are_found(cloud: &OpenStack) {
     assert_finds(&provider, &[], &[]);
     let correct = provider.settings.clone();
     provider.settings["image"] = json!("debian-31");
-    provider.settings["flavors"] = json!({"small": "diskless", "medium": "tiny", "large": "huge"});
+    provider.settings["flavors"] = json!({"small": "swapping", "medium": "tiny", "large": "huge"});
     provider.settings["network"] = json!("notes");
     provider.settings["zones"] = json!(["a", "d"]);
     provider.settings["security_groups"] = json!(["wall"]);
     let problems = [
         "the image debian-31 does not exist",
-        "the flavor diskless has no root disk",
+        "the flavor swapping has swap",
         "the flavor tiny has less than the 4 CPUs",
         "the flavor huge does not exist",
         "the network notes does not exist",
@@ -88,7 +88,7 @@ pub(super) fn wrong_credentials_are_found(cloud: &OpenStack) {
         assert_finds(&provider, &["is an openrc script"], &[]);
         provider.clouds = application.to_string();
         assert_finds(&provider, &["has no entry under `clouds:`"], &[]);
-        provider.clouds = correct.replace("\"password\"", "\"description\"");
+        provider.clouds = correct.replace(&format!(r#""password":"{PASSWORD}","#), "");
         assert_finds(&provider, &["has no `auth.password`"], &[]);
         provider.clouds = with("regions", json!(["one", "two"]));
         assert_finds(

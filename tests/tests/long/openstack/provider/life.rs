@@ -65,7 +65,7 @@ pub(super) fn a_key_keeps_its_host_and_its_host_key(cloud: &OpenStack) {
     assert_eq!(host, expected);
     let created = server(cloud, id(&host));
     assert_eq!(created["config_drive"], "True");
-    // Four flavors are smaller, and unfit.
+    // Four flavors are as small, and are unfit or need a volume.
     assert_eq!(created["flavor"]["original_name"], "m.small");
 
     provider.sdk = Sdk::Debian13;
@@ -110,7 +110,7 @@ pub(super) fn foreign_objects_of_the_same_name_are_left_alone(cloud: &OpenStack)
     let foreign = Foreign::create(cloud, key);
     // As a cloud behaves that ignores filters.
     let provider = cloud.provider(|request| {
-        for filter in ["tags=", "description="] {
+        for filter in ["tags=", "description=", "metadata="] {
             request.line = request.line.replace(filter, "ignored=");
         }
         if request.line.contains("/v2.0/") {

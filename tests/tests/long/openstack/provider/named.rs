@@ -6,7 +6,7 @@ use harness::checks::Checks;
 use harness::hosts::namespace::Namespace;
 use harness::servers::openstack::OpenStack;
 
-use super::{faults, findings, life};
+use super::{faults, findings, life, placement, volumes};
 
 macro_rules! named {
     ($($check:path),* $(,)?) => { [$((stringify!($check), $check as fn(&OpenStack))),*] };
@@ -40,6 +40,13 @@ fn each_fault_of_a_cloud_is_survived_or_reported() {
         faults::a_release_with_credentials_of_another_project_fails,
         faults::a_spare_does_not_get_the_address_of_a_lost_node,
         faults::a_server_that_the_listing_omits_is_found,
+        placement::masters_get_different_hypervisors_or_are_reported,
+        placement::masters_are_created_without_a_server_group_if_the_quota_has_none,
+        volumes::a_flavor_without_a_disk_gets_a_boot_volume,
+        volumes::a_volume_that_cannot_be_created_leaves_nothing,
+        volumes::a_lost_response_leaks_no_volume,
+        volumes::the_volume_of_an_unscheduled_server_is_released,
+        volumes::a_volume_that_outlives_its_server_is_reported,
     ] {
         if selected.split(' ').any(|word| name.contains(word)) {
             let began = Instant::now();

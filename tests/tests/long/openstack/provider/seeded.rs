@@ -11,7 +11,7 @@ use fastrand::Rng;
 use harness::hosts::namespace::Namespace;
 use harness::servers::openstack::{Api, Fault, Message, OpenStack, Provider, Sdk};
 use harness::wait;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Foreign, assert_serves, id, request, resize_request, server};
 
@@ -62,9 +62,15 @@ fn no_seeded_run_leaks_an_object_or_touches_a_foreign_one() {
     let all = |api, path, collection| cloud.admin.list(api, path, collection).unwrap();
     let servers = all(Api::Nova, "/servers?all_tenants=1", "servers");
     let ports = all(Api::Neutron, "/ports?fields=id", "ports");
-    for object in servers.iter().chain(&ports) {
+    let volumes = all(Api::Cinder, "/volumes?all_tenants=1", "volumes");
+    let groups = all(
+        Api::Nova,
+        "/os-server-groups?all_projects=1",
+        "server_groups",
+    );
+    for object in [servers, ports, volumes, groups].concat() {
         let mut known = foreign.iter().flat_map(|it| &it.before);
-        assert!(known.any(|it| id(it) == id(object)), "{object} is leaked");
+        assert!(known.any(|it| id(it) == id(&object)), "{object} is leaked");
     }
     let [kills, faults, requests, retries] =
         [&KILLS, &FAULTS, &REQUESTS, &RETRIES].map(|it| it.load(SeqCst));
@@ -89,7 +95,7 @@ impl Run<'_> {
         let key = &self.foreign.key;
         for _ in 0..self.rng.usize(1..=2) {
             let order = self.order();
-            self.kill("acquire", &order, 22);
+            self.kill("acquire", &order, 32);
         }
         // Otherwise the order is cancelled, and the broker knows of no host.
         if self.rng.u8(..4) > 0 {
@@ -105,7 +111,7 @@ impl Run<'_> {
             assert_serves(self.cloud, key, &host);
         }
         if self.rng.u8(..3) == 0 {
-            self.kill("release", &request(key, &[]), 9);
+            self.kill("release", &request(key, &[]), 13);
         }
         // The broker sweeps once every killed call must have ended, and releases only what is listed.
         self.drain();
@@ -125,7 +131,11 @@ impl Run<'_> {
     fn order(&mut self) -> Value {
         let mut zones = ["a", "b", "c"];
         self.rng.shuffle(&mut zones);
-        request(&self.foreign.key, &zones)
+        let mut order = request(&self.foreign.key, &zones);
+        if self.seed.is_multiple_of(3) {
+            (order["role"], order["masters"]) = (json!("master"), json!(3));
+        }
+        order
     }
 
     /// Sometimes beside the call of a killed broker, which must get the same host.
@@ -191,6 +201,9 @@ impl Run<'_> {
         // That one takes twice as long to import.
         if self.seed.is_multiple_of(4) {
             provider.sdk = Sdk::Debian12;
+        }
+        if self.seed % 8 >= 4 {
+            provider.settings["flavors"] = json!({"small": "diskless"});
         }
         self.providers.push(provider);
         self.providers.last().unwrap()

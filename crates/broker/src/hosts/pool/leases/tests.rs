@@ -22,6 +22,7 @@ fn pool(hosts: &[PoolHost]) -> Leases {
 
 fn request(key: &str, size: Size) -> Acquire {
     Acquire {
+        masters: None,
         tenant_limit: None,
         zones: Vec::new(),
         reserved_addresses: Vec::new(),
