@@ -161,8 +161,9 @@ Benchmarks (they need an idle machine; see ./x bench NAME --help):
   bench volumes [GIB]
                   Measure PostgreSQL with this much data (default: 2) on a volume: its first backup against the last release's,
                   its conversion, the stalls and sizes of its restore points, a move against a restart, and up to 2 GiB its
-                  speed against a plain directory. Needs root, and in TMPDIR a file system with a journal and room for two
-                  copies of the data. Takes 25 minutes after the builds. Prints the figures of docs/results/volumes.md.
+                  speed against a plain directory. Needs root, and in TMPDIR a file system with a journal and room for four
+                  times the data, because kubelet deletes the image of PostgreSQL from a disk that is 85% full. Takes 25 minutes
+                  after the builds. Prints the figures of docs/results/volumes.md.
 
   bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation and of a tenant's
                   list, time of a health sweep, and memory. About 2 minutes. Prints the first tables of docs/results/broker.md.
