@@ -2,7 +2,7 @@
 
 import re
 
-from cloud import GLANCE, NEUTRON, NOVA, Cloud, Json
+from cloud import GLANCE, NEUTRON, NOVA, Cloud, Json, Service
 from failures import Failure
 from settings import Settings
 from tags import tag
@@ -41,8 +41,8 @@ def find_network(cloud: Cloud, settings: Settings) -> Json:
     return network
 
 
-def available_zones(cloud: Cloud) -> list[str]:
-    zones = cloud.get(NOVA, "/os-availability-zone")["availabilityZoneInfo"]
+def available_zones(cloud: Cloud, service: Service = NOVA) -> list[str]:
+    zones = cloud.get(service, "/os-availability-zone")["availabilityZoneInfo"]
     return sorted(it["zoneName"] for it in zones if it["zoneState"]["available"])
 
 

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 
 from cloud import CINDER, CINDER_ATTACHMENTS, NOVA, Cloud, Json
 from failures import Failure, NoCapacity, Rejected, Undecided, ZoneFailure
+from lookups import available_zones
 from polling import polls
 from settings import Settings
 from tags import KEY, Scope, boot_volume_marks
@@ -62,8 +63,7 @@ def create_boot_volume(cloud: Cloud, settings: Settings, scope: Scope, image: Js
     if settings.volume_type:
         fields["volume_type"] = settings.volume_type
     # Cinder has zones of its own. A cloud that cannot attach across zones gives them Nova's names.
-    zones = cloud.get(CINDER, "/os-availability-zone")["availabilityZoneInfo"]
-    if any(it["zoneName"] == zone and it["zoneState"]["available"] for it in zones):
+    if zone in available_zones(cloud, CINDER):
         fields["availability_zone"] = zone
     try:
         volume_id = str(cloud.post(CINDER, "/volumes", {"volume": fields})["volume"]["id"])
