@@ -1,5 +1,6 @@
 //! A restic repository. restic runs on this machine, so no worker has the repository's address, password or credentials.
 
+mod fast_key;
 mod snapshots;
 
 use std::fs::OpenOptions;
@@ -215,6 +216,8 @@ impl Restic {
                     .transpose()?
                     .map(|it| ("RESTIC_CACERT", it)),
             );
+        } else {
+            command.envs(fast_key::find(&self.path()).map(|id| ("RESTIC_KEY_HINT", id)));
         }
         Ok(command)
     }

@@ -272,6 +272,15 @@ impl<'a> Run<'a> {
             !self.options.keeps_all,
             self.workers.now(),
         )?;
+        // Without it, the backup only takes longer.
+        let current = restic.with_generation(repository.generation());
+        if let Err(error) = current.add_fast_key() {
+            tracing::warn!(
+                cluster = site.spec.name,
+                error = format!("{error:#}"),
+                "cannot add a key to a repository"
+            );
+        }
         Ok((backup, repository))
     }
 

@@ -9,4 +9,5 @@ mod check;
 mod library;
 mod linking;
 mod released;
+mod repository_keys;
 mod snapshots;

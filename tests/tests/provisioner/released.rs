@@ -43,7 +43,7 @@ fn provisioner(directory: &Folder) -> Tool {
     Tool::new(program::binary("provisioner").unwrap().to_str().unwrap()).folder(directory.path())
 }
 
-fn restic() -> std::path::PathBuf {
+pub(crate) fn restic() -> std::path::PathBuf {
     parts::downloaded(&format!("restic-{}/restic", parts::RESTIC)).unwrap()
 }
 

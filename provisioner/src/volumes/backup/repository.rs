@@ -55,7 +55,7 @@ pub(super) struct Repository {
 /// What is checked before a backup, besides the data that is due.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
-    /// Nothing, unless the last backup was interrupted. Each restic command takes half a second to derive its key.
+    /// Nothing, unless the last backup was interrupted.
     None,
     Structure,
     /// The structure, and all data of a small repository.

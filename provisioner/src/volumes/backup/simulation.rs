@@ -112,6 +112,19 @@ pub fn run(seeds: Range<u64>) -> Result<EventCounts> {
     Ok(counts)
 }
 
+/// Creates a local repository with a real restic, and adds the keys that two backups would.
+///
+/// # Errors
+/// If restic fails.
+pub fn create_local_repository(restic: PathBuf, path: PathBuf, password: &str) -> Result<()> {
+    let cancel = CancelToken::default();
+    let repository = Restic::at(path, None, password.to_owned().into(), None, &cancel)?;
+    let repository = repository.with_binary(restic);
+    repository.as_store().create()?;
+    repository.add_fast_key()?;
+    repository.add_fast_key()
+}
+
 impl RealStore {
     /// Backs up and restores a cluster's volumes during each fault, then with random faults and kills, and then after real damage.
     ///
