@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::HostName;
 use crate::net::kinds::{host_name, size};
-use crate::reader::kinds::{FilePath, Text, list, mapping, text};
+use crate::reader::kinds::{Boolean, FilePath, Text, list, mapping, text};
 use crate::reader::{self, declare_mapping};
 
 declare_mapping! {
@@ -33,7 +33,9 @@ declare_mapping! {
         pub flavors: Flavors = defaulted(mapping::<Flavors>(), json!({})),
         /// The size of the volume from which a server boots if its flavor's disk is missing or too small. Default: 40GiB.
         pub boot_volume_size: Option<u64> = optional(size(10 << 30, 16 << 40)),
-        /// Name or ID of those volumes' type. etcd needs one on SSDs. Default: the cloud's.
+        /// Whether hosts get data disks if the cloud has Cinder. Existing disks stay in use.
+        pub data_disks: bool = defaulted(Boolean, json!(true)),
+        /// Name or ID of the type of boot volumes and data disks. etcd needs one on SSDs. Default: the cloud's.
         pub volume_type: Option<String> = optional(name()),
         /// The availability zones to use. Default: all that are available.
         pub zones: Vec<String> = defaulted(list(name()).of_length(0..=100), json!([])),

@@ -7,6 +7,7 @@ from typing import Callable
 from acquire import acquire
 from check import check
 from cloud import Cloud, Json
+from disks import attach, destroy, release_disk
 from failures import Failure, InvalidCall, log
 from protocol import Request
 from release import list_clusters, list_hosts, release
@@ -21,12 +22,15 @@ VERBS: dict[str, Callable[[Cloud, Settings, Request], Json]] = {
     "start": start_hosts,
     "resize": resize,
     "release": release,
+    "attach": attach,
+    "destroy": destroy,
+    "release-disk": release_disk,
 }
 
 
 def respond(arguments: list[str]) -> Json:
     if len(arguments) != 2 or arguments[1] not in [*VERBS, "check"]:
-        raise InvalidCall("the arguments are invalid: give the settings file, and acquire, clusters, list, start, resize, release or check")
+        raise InvalidCall(f"the arguments are invalid: give the settings file, and {', '.join(VERBS)} or check")
     settings, verb = Settings.read(arguments[0]), arguments[1]
     if verb == "check":
         return check(settings)

@@ -49,12 +49,20 @@ class Acquisition:
         return Flavors.fetch(self.cloud, self.settings.flavors)
 
     @cached_property
+    def available_zones(self) -> list[str]:
+        return available_zones(self.cloud)
+
+    @cached_property
     def blueprint(self) -> Blueprint:
-        return Blueprint.resolve(self.cloud, self.settings, self.flavors, self.size)
+        return Blueprint.resolve(self.cloud, self.settings, self.flavors, self.size, self.available_zones)
 
     @cached_property
     def zones(self) -> list[str]:
-        return rank_zones(self.request.texts("zones"), usable_zones(self.settings.zones, available_zones(self.cloud)))
+        preferred = self.request.texts("zones")
+        if self.request.fields.get("disk") and preferred:
+            # Its data disk is there, also if the settings no longer name that zone.
+            return usable_zones(preferred, self.available_zones)
+        return rank_zones(preferred, usable_zones(self.settings.zones, self.available_zones))
 
     def run(self) -> Json:
         for _ in polls(TIMEOUT_SECONDS):

@@ -3,25 +3,22 @@
 from dataclasses import dataclass, field
 from typing import Callable
 
-from cloud import CINDER, NEUTRON, NOVA, Cloud, Json
+from cloud import CINDER, CINDER_ONLINE_EXTEND, NEUTRON, NOVA, Cloud, Json
 from failures import Failure, Rejected
 from flavors import Flavors
-from holdings import find_owned_servers, uses
+from holdings import find_owned_servers, find_ports, uses
 from lookups import ambiguous_region, available_zones, find_image, find_network, has_servers, only_one, usable_zones
 from placement import masters_on_one_hypervisor
-from protocol import MIN_DISK_GB, SIZES
+from protocol import CALL_TIMEOUT_SECONDS, DATA_DISK_GB, MIN_DISK_GB, SIZES
 from security_groups import admits_everything, find_named_groups, find_own_groups
 from servers import Server
 from settings import Settings
-from tags import boot_volume_marks
-from volumes import find_boot_volumes
+from tags import Scope, boot_volume_marks, data_disk_marks
+from volumes import find_volumes
 
 # QUIC and IPv6 count on packets of 1280 bytes. Pods have what VXLAN, and WireGuard if it is on, leave of the network's MTU.
 MIN_MTU = 1280 + 50
 MIN_ENCRYPTED_MTU = MIN_MTU + 60
-
-# The broker's default timeout. A younger volume may belong to an order in progress.
-LEFTOVER_AGE_SECONDS = 1800
 
 # Nova's names for a limit and its use, what they count, and what the smallest host needs.
 COMPUTE_QUOTAS = [
@@ -51,7 +48,7 @@ class Inspection:
 
     def run(self) -> None:
         parts: list[Callable[[], None]] = [self.credentials, self.region, self.read_image, self.flavors, self.network, self.zones, self.security_groups]
-        parts += [self.quotas, self.boot_volumes, self.existing_hosts]
+        parts += [self.quotas, self.volumes, self.existing_hosts, self.data_disks]
         for part in parts:
             try:
                 part()
@@ -147,10 +144,17 @@ class Inspection:
                 "so a new cluster's masters may share a hypervisor: have it raised to one for each cluster with several masters"
             )
 
-    def boot_volumes(self) -> None:
-        if not self.needs_boot_volumes:
+    def volumes(self) -> None:
+        sizes_gb = [self.settings.boot_volume_gb(self.image["min_disk"])] if self.needs_boot_volumes else []
+        if self.settings.data_disks and self.cloud.has(CINDER):
+            sizes_gb.append(DATA_DISK_GB)
+            # It fails without the microversion.
+            self.cloud.get(CINDER_ONLINE_EXTEND, "/volumes", limit="1")
+        elif self.settings.data_disks:
+            self.warnings.append("the cloud has no Cinder, so volumes do not outlive their workers: set `openstack.data_disks: false` to accept that")
+        if not sizes_gb:
             return
-        size_gb, name = self.settings.boot_volume_gb(self.image["min_disk"]), self.settings.volume_type
+        name = self.settings.volume_type
         # Cinder counts each type too.
         suffixes = {"": ""}
         if name:
@@ -161,7 +165,7 @@ class Inspection:
         self.report_exhausted([
             (unit + words, usage[resource + suffix]["limit"], usage[resource + suffix]["in_use"], needed)
             for suffix, words in suffixes.items()
-            for resource, unit, needed in [("volumes", "volumes", 1), ("gigabytes", "GB of volumes", size_gb)]
+            for resource, unit, needed in [("volumes", "volumes", len(sizes_gb)), ("gigabytes", "GB of volumes", sum(sizes_gb))]
             if resource + suffix in usage
         ])
 
@@ -169,12 +173,22 @@ class Inspection:
         servers = [Server.parse(it) for it in find_owned_servers(self.cloud, self.settings.owner)]
         for keys in masters_on_one_hypervisor(servers):
             self.warnings.append(f"the masters {', '.join(keys)} share a hypervisor, and fail together: ask the cloud's operator to migrate all but one")
-        for volume in find_boot_volumes(self.cloud, boot_volume_marks(self.settings.owner)):
+        for volume in find_volumes(self.cloud, boot_volume_marks(self.settings.owner)):
             is_unused = not volume.server_ids and not any(uses(it, volume) for it in servers)
-            if is_unused and self.cloud.now() - volume.created > LEFTOVER_AGE_SECONDS:
+            if is_unused and self.cloud.now() - volume.created > CALL_TIMEOUT_SECONDS:
                 is_surplus = any(it.key == volume.key for it in servers)
                 advice = f"run `openstack volume delete {volume.id}`" if is_surplus else "it may hold that node's data, so leave it to the broker"
                 self.warnings.append(f"no server uses {volume}, which stays until that node is released: {advice}")
+
+    def data_disks(self) -> None:
+        """The broker reports those of the clusters that it knows."""
+        for disk in find_volumes(self.cloud, data_disk_marks(self.settings.owner)):
+            is_old = self.cloud.now() - disk.created > CALL_TIMEOUT_SECONDS
+            if is_old and not disk.server_ids and not find_ports(self.cloud, Scope(self.settings.owner, disk.cluster).port_description()):
+                self.warnings.append(
+                    f"nothing owns {disk}, because its cluster has no host: it may hold a tenant's data, "
+                    f"so run `openstack volume delete {disk.id}` only once you know that it does not"
+                )
 
     def report_exhausted(self, quotas: list[tuple[str, int, int, int]]) -> None:
         """Each has its unit, its limit, its use, and what one host needs."""

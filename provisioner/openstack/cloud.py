@@ -37,6 +37,7 @@ NEUTRON = Service("Neutron", "network", "v2.0")
 GLANCE = Service("Glance", "image", "v2")
 CINDER = Service("Cinder", "block-storage", "v3")
 CINDER_ATTACHMENTS = replace(CINDER, microversion="volume 3.27")
+CINDER_ONLINE_EXTEND = replace(CINDER, microversion="volume 3.42")
 
 
 class Retry(Exception):
@@ -74,6 +75,11 @@ class Cloud:
         """Where its servers are. Other credentials do not see them."""
         region = self._region.get_region_name(NOVA.catalog_type) or self._nova_region()
         return f"the project {self.project} in the region {region}"
+
+    def require_location(self, location: object, what: str) -> None:
+        """With other credentials, an object would seem to be gone."""
+        if location and location != self.location():
+            raise Failure(f"{what} is in {location}, but the credentials are for {self.location()}: correct `openstack.clouds`")
 
     def other_regions(self) -> list[str]:
         """The regions that it could as well have taken, because no setting chooses one."""

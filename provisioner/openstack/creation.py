@@ -6,7 +6,7 @@ from cloud import NEUTRON, NOVA, Cloud, Json
 from failures import Failure, NoCapacity, Rejected, Undecided
 from flavors import Flavors
 from holdings import delete_port, wait_while_listed
-from lookups import available_zones, find_image, find_network
+from lookups import find_image, find_network
 from placement import ensure_server_group
 from polling import TURN_SECONDS, turn
 from protocol import Request
@@ -27,10 +27,10 @@ class Blueprint:
     names_zone: bool
 
     @staticmethod
-    def resolve(cloud: Cloud, settings: Settings, flavors: Flavors, size: str) -> "Blueprint":
+    def resolve(cloud: Cloud, settings: Settings, flavors: Flavors, size: str, available_zones: list[str]) -> "Blueprint":
         image = find_image(cloud, settings)
         flavor, needs_boot_volume = flavors.choose_for_creation(size, image["min_disk"])
-        return Blueprint(image, flavor.id, needs_boot_volume, find_network(cloud, settings)["id"], available_zones(cloud) != ["nova"])
+        return Blueprint(image, flavor.id, needs_boot_volume, find_network(cloud, settings)["id"], available_zones != ["nova"])
 
 
 def create_server(cloud: Cloud, settings: Settings, request: Request, blueprint: Blueprint, zone: str, joins_group: bool) -> str:

@@ -8,7 +8,7 @@ from failures import Failure, Rejected, log
 from polling import polls
 from servers import Port, Server
 from tags import Scope, boot_volume_marks, tag
-from volumes import BootVolume, delete_volume, find_boot_volumes
+from volumes import Volume, delete_volume, find_volumes
 
 # How long a caller goes without a full look.
 BRIEF_WAIT_SECONDS = 20
@@ -19,12 +19,12 @@ FAULT_TIMEOUT_SECONDS = 2
 class Holdings:
     servers: list[Server]
     ports: list[Port]
-    volumes: list[BootVolume] = field(default_factory=list)
+    volumes: list[Volume] = field(default_factory=list)
 
     @staticmethod
     def find(cloud: Cloud, scope: Scope) -> "Holdings":
         # First, so that the server of an attached volume is listed too.
-        volumes = find_boot_volumes(cloud, boot_volume_marks(scope.owner, scope.cluster, scope.key))
+        volumes = find_volumes(cloud, boot_volume_marks(scope.owner, scope.cluster, scope.key))
         found = Holdings.find_without_volumes(cloud, scope)
         own = {it.id for it in found.servers}
         # A volume stays with a foreign or soft-deleted server that has it.
@@ -77,7 +77,7 @@ def find_owned_servers(cloud: Cloud, owner: str) -> list[Json]:
     return [it for it in listed if exists(it) and is_tagged(it, tags)]
 
 
-def uses(server: Server, volume: BootVolume) -> bool:
+def uses(server: Server, volume: Volume) -> bool:
     return volume.id == server.boot_volume_id or server.id in volume.server_ids
 
 

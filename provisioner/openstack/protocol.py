@@ -15,6 +15,10 @@ MAX_USER_DATA_BYTES = 65535
 SIZES = {"small": (2, 4096), "medium": (4, 8192), "large": (8, 16384)}
 # The root disk that a host gets by default, at least.
 MIN_DISK_GB = 40
+# The size of a new data disk.
+DATA_DISK_GB = 20
+# The broker's default `provider.timeout`. A younger object may belong to a call in progress.
+CALL_TIMEOUT_SECONDS = 1800
 
 
 @dataclass(frozen=True)
@@ -37,6 +41,12 @@ class Request:
             raise InvalidCall(f"the request has no valid `{name}`: give 1 to {MAX_TEXT_BYTES} printable ASCII characters")
         return value
 
+    def number(self, name: str) -> int:
+        value = self.fields.get(name)
+        if not (isinstance(value, int) and value > 0):
+            raise InvalidCall(f"the request has no valid `{name}`: give a positive whole number")
+        return value
+
     def size(self) -> str:
         size = self.text("size")
         if size not in SIZES:
@@ -46,7 +56,7 @@ class Request:
     def has_peers(self) -> bool:
         """Whether the host is one of several masters."""
         count = self.fields.get("masters")
-        return self.fields.get("role") == "master" and isinstance(count, int) and count > 1
+        return isinstance(count, int) and count > 1
 
     def texts(self, name: str) -> list[str]:
         values = self.fields.get(name) or []

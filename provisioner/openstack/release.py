@@ -1,6 +1,6 @@
 """`clusters`, `list` and `release`, with which the broker finds and removes everything that `acquire` has created."""
 
-from cloud import Cloud, Json
+from cloud import CINDER, Cloud, Json
 from failures import Failure
 from holdings import Holdings, find_owned_servers, wait_while_listed
 from lookups import available_zones, usable_zones
@@ -9,7 +9,8 @@ from polling import polls
 from protocol import Request
 from servers import elect
 from settings import Settings
-from tags import Scope, tagged_values
+from tags import Scope, data_disk_marks, tagged_values
+from volumes import find_volumes
 
 TIMEOUT_SECONDS = 600
 # A hypervisor that fails to delete a server puts it into ERROR, again and again.
@@ -18,19 +19,36 @@ MAX_DELETIONS = 3
 
 def list_clusters(cloud: Cloud, settings: Settings, _request: Request) -> Json:
     own = find_owned_servers(cloud, settings.owner)
-    return {"clusters": sorted({name for server in own for name in tagged_values("cluster", server["tags"])})}
+    with_disks = {it.cluster for it in find_volumes(cloud, data_disk_marks(settings.owner))}
+    return {"clusters": sorted({name for server in own for name in tagged_values("cluster", server["tags"])} | with_disks)}
 
 
 def list_hosts(cloud: Cloud, settings: Settings, request: Request) -> Json:
-    holdings = Holdings.find(cloud, Scope(settings.owner, request.text("cluster")))
-    ids = ids_by_key(holdings, cloud.now())
+    scope = Scope(settings.owner, request.text("cluster"))
+    if request.fields.get("only_states"):
+        holdings = Holdings.find_without_volumes(cloud, scope)
+        # Only a boot volume can refute that a key is lost, so stopped servers are started while Cinder is down.
+        is_enough = not lost_keys(holdings)
+        return {"hosts": [], **states(holdings if is_enough else Holdings.find(cloud, scope))}
+    holdings = Holdings.find(cloud, scope)
+    ids, keys = ids_by_key(holdings, cloud.now()), {it.id: it.key for it in holdings.servers}
+    disks = find_volumes(cloud, data_disk_marks(scope.owner, scope.cluster))
     return {
         "hosts": [{"key": key, "id": ids[key]} for key in sorted(ids)],
         "zones": usable_zones(settings.zones, available_zones(cloud)),
-        "stopped": sorted(it.key for it in holdings.servers if it.is_stopped()),
-        # A deleted server leaves its port detached, and a soft-deleted one does not. Another project's credentials list neither.
-        "lost": sorted({it.key for it in holdings.ports if not it.device_id} - {it.key for it in holdings.servers} - {it.key for it in holdings.volumes}),
+        "offers_disks": settings.data_disks and cloud.has(CINDER),
+        "disks": [{"key": it.key, "id": it.id, "bytes": it.size_gb << 30, "host": next(map(keys.get, it.server_ids), None)} for it in disks],
+        **states(holdings),
     }
+
+
+def states(holdings: Holdings) -> Json:
+    return {"stopped": sorted(it.key for it in holdings.servers if it.is_stopped()), "lost": lost_keys(holdings)}
+
+
+def lost_keys(holdings: Holdings) -> list[str]:
+    """A deleted server leaves its port detached, and a soft-deleted one does not. Another project's credentials list neither."""
+    return sorted({it.key for it in holdings.ports if not it.device_id} - {it.key for it in holdings.servers} - {it.key for it in holdings.volumes})
 
 
 def ids_by_key(holdings: Holdings, now: float) -> dict[str, str]:
@@ -44,9 +62,7 @@ def ids_by_key(holdings: Holdings, now: float) -> dict[str, str]:
 def release(cloud: Cloud, settings: Settings, request: Request) -> Json:
     """Goes by the key alone, and returns only once it has seen that nothing is left."""
     scope = Scope(settings.owner, request.text("cluster"), request.text("key"))
-    location = request.fields.get("location")
-    if location and location != cloud.location():
-        raise Failure(f"the server of {scope.key} is in {location}, but the credentials are for {cloud.location()}: correct `openstack.clouds`")
+    cloud.require_location(request.fields.get("location"), f"the server of {scope.key}")
     deletions: list[str] = []
     for _ in polls(TIMEOUT_SECONDS):
         holdings = Holdings.find(cloud, scope)

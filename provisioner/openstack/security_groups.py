@@ -9,11 +9,12 @@ from cloud import NEUTRON, Cloud, Json
 from failures import Failure, Rejected, Undecided
 from lookups import filter_for, only_one
 from polling import turn
+from protocol import CALL_TIMEOUT_SECONDS
 from settings import Settings
 from tags import tag
 
 # Neutron can delete a group while a port is created with it, and that port then has none. No order takes this long.
-DUPLICATE_AGE_SECONDS = 1800
+DUPLICATE_AGE_SECONDS = CALL_TIMEOUT_SECONDS
 
 
 def find_named_groups(cloud: Cloud, settings: Settings) -> list[Json]:

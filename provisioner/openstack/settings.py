@@ -27,6 +27,7 @@ class Settings:
     # None selects the cloud's default.
     volume_type: str | None
     boot_volume_bytes: int
+    data_disks: bool
 
     def boot_volume_gb(self, image_min_disk_gb: int) -> int:
         return max(math.ceil(self.boot_volume_bytes / 2**30), image_min_disk_gb)
@@ -49,6 +50,7 @@ class Settings:
                 security_groups=fields.get("security_groups") or [],
                 volume_type=fields.get("volume_type"),
                 boot_volume_bytes=fields.get("boot_volume_size") or MIN_DISK_GB << 30,
+                data_disks=fields.get("data_disks", True),
             )
         except (OSError, ValueError, KeyError) as error:
             raise InvalidCall(f"the settings in {path} are unusable ({error!r}): run the provider as `provisioner openstack`") from None

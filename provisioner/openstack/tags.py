@@ -1,4 +1,4 @@
-"""The marks by which the provider finds its servers, ports and boot volumes. Each is set by the request that creates the object."""
+"""The marks by which the provider finds its servers, ports and volumes. Each is set by the request that creates the object."""
 
 import hashlib
 import re
@@ -9,6 +9,9 @@ MAX_TAG_CHARACTERS = 60
 
 # The name of the key in the metadata of a server or a volume.
 KEY = "gatehouse-key"
+# Two more names in a volume's metadata.
+USE = "gatehouse-use"
+CLUSTER = "gatehouse-cluster"
 
 
 @dataclass(frozen=True)
@@ -29,8 +32,16 @@ class Scope:
 
 
 def boot_volume_marks(owner: str, cluster: str | None = None, key: str | None = None) -> dict[str, str]:
+    return volume_marks("boot", owner, cluster, key)
+
+
+def data_disk_marks(owner: str, cluster: str | None = None, key: str | None = None) -> dict[str, str]:
+    return volume_marks("data", owner, cluster, key)
+
+
+def volume_marks(use: str, owner: str, cluster: str | None, key: str | None) -> dict[str, str]:
     """A volume has metadata in place of tags."""
-    marks = {"gatehouse-use": "boot", "gatehouse-owner": owner, "gatehouse-cluster": cluster, KEY: key}
+    marks = {USE: use, "gatehouse-owner": owner, CLUSTER: cluster, KEY: key}
     return {name: value for name, value in marks.items() if value is not None}
 
 

@@ -2,6 +2,7 @@
 
 mod applications;
 mod causes;
+mod data_disks;
 mod first_boot;
 mod locks;
 pub(crate) mod orders;
@@ -10,14 +11,15 @@ pub(crate) mod session;
 mod ssh_config;
 mod workspace;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use broker::driver::{
-    BackupReport, BackupRules, Context, Credentials, Driver, ReleaseFeatures, Report, RestorePoint,
-    SupersededBackup, Target, VolumeChange,
+    BackupReport, BackupRules, Context, Credentials, DiskWork, Driver, ReleaseFeatures, Report,
+    RestorePoint, SupersededBackup, Target, VolumeChange,
 };
 use broker::hosts::first_boot::FirstBoot;
 use broker::hosts::pool::Pool;
@@ -120,6 +122,7 @@ impl Driver for Provisioner {
                 && has_item(agent::binary::NAME)
                 && is_installable,
             has_gateway: gateway::ADDON.items().all(has_item),
+            uses_data_disks: bundle.release().is_current() && has_item(agent::binary::NAME),
         })
     }
 
@@ -164,6 +167,22 @@ impl Driver for Provisioner {
         let edge = self.registry.as_ref().and_then(|it| Edge::new(it).ok());
         let answers = edge.map(|it| it.ask_each(async |client| client.traffic().await.ok()));
         answers.into_iter().flatten().map(report::reading).collect()
+    }
+
+    fn announcing_nodes(&self) -> Option<BTreeSet<(String, String)>> {
+        let edge = Edge::new(self.registry.as_ref()?).ok()?;
+        let instances = edge.ask(async |client| client.instances(None).await).ok()?;
+        let names = instances.into_iter().map(|it| (it.tenant, it.instance));
+        Some(names.collect())
+    }
+
+    fn data_disk(
+        &self,
+        target: &Target,
+        work: &DiskWork,
+        context: &dyn Context,
+    ) -> Result<u64, Failure> {
+        self.work_on_disk(target, work, context)
     }
 
     /// The pool's hosts exist already, and get their user data when they are reimaged.

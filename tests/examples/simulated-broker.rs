@@ -130,6 +130,7 @@ impl Driver for Simulated {
             is_installable: true,
             verifies_tokens: name.contains("with-tokens"),
             has_gateway: !name.contains("without-gateway"),
+            uses_data_disks: false,
         })
     }
 

@@ -195,6 +195,8 @@ declare_mapping! {
         pub clusters: usize = required(integer(0..=10_000)) => clusters? as usize,
         /// Maximum number of masters and workers in all of the tenant's clusters. The pool's hosts that it has used count until they are reinstalled.
         pub hosts: usize = required(integer(0..=100_000)) => hosts? as usize,
+        /// The size up to which the data disks of all those hosts together may grow.
+        pub disks: u64 = defaulted(size(0, 1 << 50), json!("1TiB")),
     }
 }
 

@@ -115,7 +115,10 @@ impl Agent {
                 let facts = facts::gather(&self.tree, &query)?;
                 return Ok(Answer::Facts(Box::new(facts)));
             }
-            Request::Owner => return Ok(Answer::Owner(owner::read(&self.tree)?)),
+            Request::Owner => {
+                owner::require_data_disk(&self.tree)?;
+                return Ok(Answer::Owner(owner::read(&self.tree)?));
+            }
             Request::Lock {
                 cluster,
                 holder,

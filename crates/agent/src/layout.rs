@@ -14,6 +14,10 @@ pub const CREDENTIALS: &str = "/var/lib/gatehouse/credentials";
 pub const VOLUME_ROOT: &str = "/var/lib/gatehouse-storage";
 /// The directory with the static volumes of the setting `volumes`.
 pub const STATIC_VOLUME_ROOT: &str = "/var/lib/gatehouse-volumes";
+/// The file that exists once a host's data is on its data disk.
+pub const DATA_DISK_MARKER: &str = "/etc/gatehouse-disk";
+/// The unit that mounts that disk.
+pub const DATA_DISK_UNIT: &str = "gatehouse-disk.service";
 /// What lasts until the next boot: the agent, the lock.
 pub const RUNTIME: &str = "/run/gatehouse";
 /// Its modification time is that of the last attempt to install packages.

@@ -29,6 +29,7 @@ mod import;
 mod receive;
 pub(crate) mod shutdown;
 
+pub mod data_disk;
 mod server;
 
 pub(crate) mod controller;

@@ -1,9 +1,10 @@
 //! What the broker needs from the provisioner. Every call blocks, and can be repeated after an interruption.
 
 mod cluster_file;
+mod data_disk;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -23,6 +24,7 @@ use crate::model::traffic::Reading;
 
 pub use cluster_file::is_immutable;
 pub(crate) use cluster_file::{in_file, target};
+pub use data_disk::{DiskStep, DiskWork};
 pub use volumes::{
     BackupReport, BackupRules, RestorePoint, SupersededBackup, VolumeChange, VolumeResult,
 };
@@ -69,6 +71,25 @@ pub trait Driver: Send + Sync {
     /// Asks each router for its request counters.
     fn traffic(&self) -> Vec<Reading> {
         Vec::new()
+    }
+
+    /// The nodes that announce routes, each with its cluster's name first. `None` if no route registry responds.
+    fn announcing_nodes(&self) -> Option<BTreeSet<(String, String)>> {
+        None
+    }
+
+    /// Takes a step on a host for its data disk, and returns the bytes by which the disk is too small for that. It is called only
+    /// for a release that [uses data disks](ReleaseFeatures::uses_data_disks).
+    ///
+    /// # Errors
+    /// [`Unreachable`](crate::model::failure::FailureKind::Unreachable) if the host does not respond.
+    fn data_disk(
+        &self,
+        _target: &Target,
+        work: &DiskWork,
+        _context: &dyn Context,
+    ) -> Result<u64, Failure> {
+        Err(without_disk(&work.node))
     }
 
     /// What prepares the provider's new machines. Without it, `acquire` carries no user data.
@@ -245,6 +266,14 @@ pub trait Context: Sync {
     /// The provider's.
     fn resize(&self, node: &str) -> Result<(), Failure>;
 
+    /// Gives a worker's data disk this much more room, for volumes that are about to be copied to it.
+    ///
+    /// # Errors
+    /// The provider's, or that of a full quota.
+    fn enlarge_disk(&self, node: &str, _bytes: u64) -> Result<(), Failure> {
+        Err(without_disk(node))
+    }
+
     /// What to call before the cluster's repository is declared damaged, if other brokers have copies of it.
     fn backup_repair(&self) -> Option<BackupRepair> {
         None
@@ -252,6 +281,12 @@ pub trait Context: Sync {
 
     /// Set when the driver should stop as soon as that is safe.
     fn cancelled(&self) -> &Arc<AtomicBool>;
+}
+
+fn without_disk(node: &str) -> Failure {
+    let message =
+        format!("this task cannot change the data disk of {node}; this is a bug in Gatehouse");
+    Failure::new(crate::model::failure::FailureKind::Step, message)
 }
 
 /// Replaces the damaged and missing files of a cluster's backup directory with intact copies.
@@ -266,6 +301,8 @@ pub struct ReleaseFeatures {
     pub verifies_tokens: bool,
     /// Whether it has the add-on for the Gateway API.
     pub has_gateway: bool,
+    /// Whether its storage controller works with a data disk.
+    pub uses_data_disks: bool,
 }
 
 impl Default for ReleaseFeatures {
@@ -275,6 +312,7 @@ impl Default for ReleaseFeatures {
             is_installable: true,
             verifies_tokens: false,
             has_gateway: true,
+            uses_data_disks: false,
         }
     }
 }
@@ -361,7 +399,13 @@ pub struct Report {
     pub unreachable: Vec<String>,
     /// The bound claims of the nodes that have any. `None` if they cannot be listed.
     pub claims: Option<BTreeMap<String, Vec<String>>>,
-    /// Those whose volumes can be moved or, if their node is down and cannot be read, restored.
+    /// Those whose volumes are images. A node's data disk has all of these, and no others.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, Vec<String>>,
+    /// By worker: the room that its data disk lacks for the first claim that waits, for the first two, and so on.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub disk_shortfalls: BTreeMap<String, Vec<u64>>,
+    /// Those of `claims` whose volumes can be moved or, if their node is down and cannot be read, restored.
     pub portable: BTreeMap<String, Vec<String>>,
     /// Of those, the ones that would be restored, with the times of their backups.
     pub rollbacks: BTreeMap<String, BTreeMap<String, Millis>>,
@@ -423,6 +467,14 @@ impl Report {
 
     pub(crate) fn claims_on(&self, node: &str) -> Option<Vec<String>> {
         Some(self.claims.as_ref()?.get(node).cloned().unwrap_or_default())
+    }
+
+    /// A node's claims whose volumes no data disk holds. `None` if the claims cannot be listed.
+    pub(crate) fn off_disk(&self, node: &str) -> Option<Vec<String>> {
+        let images = BTreeSet::from_iter(self.images.get(node).into_iter().flatten());
+        let mut claims = self.claims_on(node)?;
+        claims.retain(|claim| !images.contains(claim));
+        Some(claims)
     }
 
     pub(crate) fn is_portable(&self, node: &str, claim: &String) -> bool {

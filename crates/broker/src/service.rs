@@ -1,5 +1,6 @@
 //! Loads a broker's files, and runs it until a signal.
 
+mod absences;
 mod upkeep;
 mod workers;
 

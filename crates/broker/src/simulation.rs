@@ -9,6 +9,7 @@
 
 mod advice;
 mod backend;
+mod disks;
 mod events;
 mod ledger;
 mod provisioner;
@@ -39,14 +40,27 @@ const CONVERGES_WITHIN: Millis = 12 * HOUR;
 /// # Errors
 /// The first seed that breaks a rule, with its history.
 pub fn run(seeds: Range<u64>) -> Result<BTreeMap<&'static str, u64>, String> {
-    run_seeds(seeds, |world| {
-        let simulation = Simulation(Mutex::new(world.populated()));
-        simulation.run();
-        simulation
-            .0
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
+    run_seeds(seeds, simulate)
+}
+
+/// The same with a provider that has data disks. In every third world, it gets them while clusters run.
+///
+/// # Errors
+/// The first seed that breaks a rule, with its history.
+pub fn run_with_disks(seeds: Range<u64>) -> Result<BTreeMap<&'static str, u64>, String> {
+    run_seeds(seeds, |mut world| {
+        world.disks_from = Some(START + if world.below(3) == 0 { HOUR / 2 } else { 0 });
+        simulate(world)
     })
+}
+
+fn simulate(world: World) -> World {
+    let simulation = Simulation(Mutex::new(world.populated()));
+    simulation.run();
+    simulation
+        .0
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Gives `simulate` a new world for each seed, and adds up the counts of the worlds that it returns.

@@ -52,6 +52,12 @@ enum OpenStackCommand {
     Resize,
     /// Provider protocol: delete a server with its port and boot volume
     Release,
+    /// Provider protocol: create, enlarge and attach a data disk
+    Attach,
+    /// Provider protocol: delete a server, and keep its port and its data disk
+    Destroy,
+    /// Provider protocol: delete a data disk
+    ReleaseDisk,
 }
 
 /// What the provider's `check` has found.
@@ -82,6 +88,9 @@ pub(super) fn run(args: &OpenStackArgs) -> Result<u8> {
         OpenStackCommand::Start => "start",
         OpenStackCommand::Resize => "resize",
         OpenStackCommand::Release => "release",
+        OpenStackCommand::Attach => "attach",
+        OpenStackCommand::Destroy => "destroy",
+        OpenStackCommand::ReleaseDisk => "release-disk",
     };
     let provider = Unpacked::new(&settings)?;
     let status = provider.command(verb).status();

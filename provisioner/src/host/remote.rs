@@ -31,7 +31,7 @@ use nix::unistd::Pid;
 pub use self::executable::Executable;
 pub(crate) use self::pipe::Pipe;
 pub(crate) use self::ssh::{attached, default_login, is_key_unknown};
-pub use self::transport::{Connection, Transport};
+pub use self::transport::{Connection, DiskEnlarger, Transport};
 pub use self::trouble::Trouble;
 use crate::host::cancel::CancelToken;
 

@@ -265,6 +265,15 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
     }
 }
 
+/// Drains a node that stays in the cluster, and waits until its ingress has finished its requests.
+pub(crate) fn empty(site: &Site<'_>, host: &str) -> Result<()> {
+    if !vacate(site, host)? {
+        let cause = site.skipped().remove(host).unwrap_or_default();
+        return Err(Error::Blocked(cause).into());
+    }
+    ingress_leaves(site, host)
+}
+
 fn drain_and_delete(site: &Site<'_>, host: &str) -> Result<()> {
     if !vacate(site, host)? {
         return Ok(());

@@ -386,6 +386,7 @@ impl Wanted {
             ..ClusterPart::new(&self.spec)
         };
         cluster.can_resize |= site.environment.resize.is_some();
+        cluster.can_enlarge_disks = site.environment.transport.disk_enlarger().is_some();
         let view = self.view(&found);
         if !isolation::removed_routers(&view).is_empty() {
             cluster.router_sources = guard::router_sources(site);

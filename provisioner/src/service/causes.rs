@@ -12,7 +12,7 @@ use crate::operations::{Error, Event};
 /// What an operation's events say about its error.
 #[derive(Default)]
 pub(super) struct Causes {
-    /// The broker's own refusal of a removal.
+    /// The broker's own refusal of a removal, or of a larger disk.
     pub(super) refusal: Option<Failure>,
     /// A blocked drain only skips its worker, but it is what the tenant has to fix.
     blocked: Option<Error>,

@@ -11,7 +11,7 @@ use broker::model::failure::LockHolder;
 use config::cluster::Host;
 
 use crate::host::cancel::CancelToken;
-use crate::host::remote::{Connection, Failure, Transport, Trouble};
+use crate::host::remote::{Connection, DiskEnlarger, Failure, Transport, Trouble};
 
 /// A lock that an operation was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,9 +23,10 @@ pub(super) struct RefusedLock {
 /// An operation's refused locks, oldest first.
 pub(super) type RefusedLocks = Arc<Mutex<Vec<RefusedLock>>>;
 
-pub(super) struct BrokerTransport<T> {
+pub(super) struct BrokerTransport<'a, T> {
     pub(super) inner: T,
     pub(super) refused: RefusedLocks,
+    pub(super) enlarge_disk: Box<DiskEnlarger<'a>>,
 }
 
 struct BrokerConnection {
@@ -34,7 +35,7 @@ struct BrokerConnection {
     refused: RefusedLocks,
 }
 
-impl<T: Transport> Transport for BrokerTransport<T> {
+impl<T: Transport> Transport for BrokerTransport<'_, T> {
     fn connect(&self, host: &Host, cancel: &CancelToken) -> Result<Box<dyn Connection>, Trouble> {
         Ok(Box::new(BrokerConnection {
             inner: self.inner.connect(host, cancel)?,
@@ -53,6 +54,10 @@ impl<T: Transport> Transport for BrokerTransport<T> {
 
     fn ssh_line(&self, host: &Host, command: &str) -> String {
         self.inner.ssh_line(host, command)
+    }
+
+    fn disk_enlarger(&self) -> Option<&DiskEnlarger<'_>> {
+        Some(&*self.enlarge_disk)
     }
 }
 

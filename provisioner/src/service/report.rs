@@ -96,6 +96,8 @@ pub(super) fn of<'a>(
         claims: claims
             .filter(|it| it.as_ref().is_none_or(|it| !it.1.is_empty()))
             .collect(),
+        images: status.volumes.images(),
+        disk_shortfalls: status.volumes.shortfalls.clone(),
         portable: status.volumes.portable.clone(),
         rollbacks: status
             .volumes

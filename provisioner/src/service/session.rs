@@ -86,6 +86,10 @@ impl<'a> Session<'a> {
         let transport = BrokerTransport {
             inner: self.client,
             refused: Arc::clone(&refused_locks),
+            enlarge_disk: Box::new(|host, bytes| {
+                let enlarged = context.enlarge_disk(host, bytes);
+                Ok(enlarged.inspect_err(|it| held().causes.refusal = Some(it.clone()))?)
+            }),
         };
         let environment = Environment {
             target: operations::Target::Ordered(self.cluster.to_owned()),

@@ -53,6 +53,9 @@ pub(crate) struct Report {
     /// By worker: the images that no PersistentVolume lists, as `VOLUME.COPY`.
     #[serde(skip)]
     pub unlisted: BTreeMap<String, Vec<String>>,
+    /// By worker: the room that its data disk lacks for the first waiting claim, the first two, and so on.
+    #[serde(skip)]
+    pub shortfalls: BTreeMap<String, Vec<u64>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -121,6 +124,12 @@ impl Report {
                 .extend(placement.shortage().map(|_| worker.clone()));
         }
         for (node, inventory) in &inventories {
+            let demand = inventory.demand.iter().flatten().take(MAX_PER_WORKER);
+            let missing = demand.map(|bytes| bytes.saturating_sub(inventory.room));
+            let missing = Vec::from_iter(missing.filter(|bytes| *bytes > 0));
+            report
+                .shortfalls
+                .extend((!missing.is_empty()).then(|| ((*node).clone(), missing)));
             if inventory.is_crowded && !inventory.images.is_empty() {
                 report.notices.push(format!(
                     "the disk with the volumes of {node} is too full for restore points: free some space on it, or move a volume"
@@ -155,6 +164,16 @@ impl Report {
                 .push(Code::ApiUnavailable.problem("no API server lists them"));
         }
         report
+    }
+
+    /// By worker: the claims whose volumes are images, and the images without a claim.
+    pub(crate) fn images(&self) -> BTreeMap<String, Vec<String>> {
+        let mut images = self.unlisted.clone();
+        for item in self.items.iter().filter(|it| it.snapshots) {
+            let own = images.entry(item.node.clone()).or_default();
+            own.push(item.claim.clone());
+        }
+        images
     }
 
     /// How full each volume is whose worker has responded.

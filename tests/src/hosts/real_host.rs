@@ -129,6 +129,30 @@ impl RealHost {
         self.wait_until_running()
     }
 
+    /// Hot-plugs a file into its virtual machine as a disk. Like a cloud's storage, the file can have a second user.
+    ///
+    /// # Errors
+    /// If it is no virtual machine, or QEMU refuses.
+    pub fn plug_disk(&self, file: &Path, serial: &str) -> Result<()> {
+        let qemu = self.qemu.as_ref().context("it is no virtual machine")?;
+        let file = file.display();
+        qemu.control(&format!(
+            "drive_add 0 if=none,id=data,format=raw,file.filename={file},file.locking=off"
+        ))?;
+        qemu.control(&format!(
+            "device_add virtio-blk-pci,drive=data,serial={serial}"
+        ))
+    }
+
+    /// Enlarges that disk.
+    ///
+    /// # Errors
+    /// As [`RealHost::plug_disk`].
+    pub fn resize_disk(&self, gib: u64) -> Result<()> {
+        let qemu = self.qemu.as_ref().context("it is no virtual machine")?;
+        qemu.control(&format!("block_resize data {gib}G"))
+    }
+
     /// Switches it on and returns as soon as systemd is its pid 1, before any unit has started.
     ///
     /// # Errors
@@ -364,6 +388,10 @@ impl RealHost {
     /// # Errors
     /// If it is off, or something of it cannot be removed.
     pub fn kill(&mut self) -> Result<()> {
+        if let Some(mut qemu) = self.qemu.take() {
+            qemu.process.crash();
+            return Ok(());
+        }
         let name = &self.host.name;
         let power = self
             .power

@@ -3,6 +3,7 @@
 //! Nova's fake driver stands in for the hypervisors `a1`, `a2`, `b1` and `c1`, in the zones `a`, `b` and `c`. The project
 //! `platform` has the user `broker`, and may use the image `debian-13` and the network `nodes`.
 
+mod disks;
 mod guests;
 mod message;
 mod provider;
@@ -167,6 +168,15 @@ impl OpenStack {
     pub fn volumes(&self, name: &str) -> Result<Vec<Value>> {
         let path = format!("/volumes/detail?name={name}");
         self.member.list(Api::Cinder, &path, "volumes")
+    }
+
+    /// All volumes of the platform's project.
+    ///
+    /// # Errors
+    /// If Cinder fails.
+    pub fn all_volumes(&self) -> Result<Vec<Value>> {
+        self.member
+            .list(Api::Cinder, "/volumes/detail?sort=id", "volumes")
     }
 
     /// Runs a shell script beside the services. `/run/NAME.pid` identifies each, and `mariadb` reaches their databases.

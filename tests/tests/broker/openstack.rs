@@ -219,3 +219,102 @@ fn check_names_a_missing_microversion_once() {
         "{report}"
     );
 }
+
+/// A request for any verb, about the data disk of `shop-worker-1` and this host.
+fn disk_request(key: &str, host: &Value, gib: u64) -> Value {
+    json!({"cluster": "shop", "key": key, "id": host["id"], "disk": "shop-worker-1", "bytes": gib << 30})
+}
+
+#[test]
+fn a_data_disk_grows_and_moves_to_one_server_at_a_time_whichever_response_is_lost() {
+    for fault in [Fault::LoseResponse, Fault::LoseRequest] {
+        let mut pending = vec![
+            "POST /v3/volumes ",
+            "/os-volume_attachments",
+            "/action",
+            "DELETE /v2.1/servers/",
+            "DELETE /v3/volumes/",
+        ];
+        let (sender, spoiled) = std::sync::mpsc::channel();
+        let cloud = ScriptedCloud::start(move |request| {
+            let Some(position) = pending.iter().position(|it| request.line.contains(it)) else {
+                return Fault::None;
+            };
+            sender.send(pending.remove(position)).unwrap();
+            fault
+        })
+        .unwrap();
+        let keys = ["shop-worker-1", "shop-worker-2"];
+        let [old, new] = keys.map(|key| call(&cloud, "acquire", key));
+        let disk = succeed(&cloud, "attach", &disk_request(keys[0], &old, 20));
+        let mut to_new = disk_request(keys[1], &new, 30);
+        to_new["disk_id"] = disk["id"].clone();
+        for verb in ["attach", "release-disk"] {
+            let refused = run(&cloud, verb, &to_new).stderr;
+            assert!(refused.contains("is attached to the server"), "{refused}");
+        }
+
+        succeed(&cloud, "destroy", &disk_request(keys[0], &old, 20));
+        assert_eq!(counts(&cloud), [1, 2, 1], "the address stays reserved");
+        assert_eq!(succeed(&cloud, "attach", &to_new), disk);
+        let listed =
+            json!([{"key": keys[0], "id": disk["id"], "bytes": 30_u64 << 30, "host": keys[1]}]);
+        call(&cloud, "release", keys[0]);
+        assert_eq!(call(&cloud, "list", keys[0])["disks"], listed);
+
+        call(&cloud, "release", keys[1]);
+        assert_eq!(
+            call(&cloud, "clusters", keys[0])["clusters"],
+            json!(["shop"])
+        );
+        succeed(&cloud, "release-disk", &to_new);
+        assert_eq!(cloud.all("volumes").len(), 0);
+        assert_eq!(spoiled.try_iter().count(), 5, "{fault:?}");
+    }
+}
+
+#[test]
+fn a_known_disk_is_never_created_anew_and_no_other_cluster_gets_it() {
+    let cloud = ScriptedCloud::start(|_| Fault::None).unwrap();
+    let host = call(&cloud, "acquire", "shop-worker-1");
+    let mut request = disk_request("shop-worker-1", &host, 20);
+    let disk = succeed(&cloud, "attach", &request);
+    request["disk_id"] = disk["id"].clone();
+    succeed(&cloud, "destroy", &request);
+
+    let mut order = self::request("mall-worker-1");
+    order["cluster"] = json!("mall");
+    let mut foreign = request.clone();
+    foreign["id"] = succeed(&cloud, "acquire", &order)["id"].take();
+    (foreign["cluster"], foreign["key"]) = (json!("mall"), json!("mall-worker-1"));
+    let refused = run(&cloud, "attach", &foreign).stderr;
+    assert!(refused.contains("does not list the data disk"), "{refused}");
+    succeed(&cloud, "release-disk", &foreign);
+    let [volume] = cloud.all("volumes").try_into().unwrap();
+    assert_eq!(volume["status"], "available");
+}
+
+#[test]
+fn the_states_of_servers_are_listed_while_cinder_is_down() {
+    let is_down = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let seen = is_down.clone();
+    let cloud = ScriptedCloud::start(move |request| {
+        let is_cinders = request.line.contains("/v3/volumes");
+        match is_cinders && seen.load(std::sync::atomic::Ordering::SeqCst) {
+            true => Fault::Refuse(403),
+            false => Fault::None,
+        }
+    })
+    .unwrap();
+    call(&cloud, "acquire", "shop-worker-1");
+    let mut servers = cloud.all("servers");
+    servers[0]["status"] = json!("SHUTOFF");
+    cloud.set("servers", servers);
+    is_down.store(true, std::sync::atomic::Ordering::SeqCst);
+    let listing = succeed(
+        &cloud,
+        "list",
+        &json!({"cluster": "shop", "only_states": true}),
+    );
+    assert_eq!(listing["stopped"], json!(["shop-worker-1"]));
+}

@@ -33,7 +33,7 @@ struct Shop {
 }
 
 /// Inserts a row every half second, and remembers those that the database has acknowledged.
-struct Visitor {
+pub(crate) struct Visitor {
     acknowledged: Arc<Mutex<BTreeSet<u64>>>,
     is_done: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -50,22 +50,13 @@ impl Shop {
         platform.site.load_postgres(&[&host])?;
         let database = Database::install(platform.bind(&tenant, SHOP, "admin")?)?;
         database.listen()?;
-        let owner = &database.person;
-        owner.in_pod(
-            "db-0",
-            "psql -c 'create table rows (number bigint primary key)'",
-        )?;
-        let expose = "expose pod db-0 --name=db --selector=app=db --port=5432 --type=LoadBalancer";
-        crate::kubectl(owner, expose)?;
-        let shop = Self {
-            visitor: Visitor::start(&platform, owner.public_port("db")?)?,
+        Ok(Self {
+            visitor: Visitor::of(&database, &platform)?,
             user: platform.user("acme")?,
             database,
             platform,
             began,
-        };
-        shop.visitor.wait_for_rows()?;
-        Ok(shop)
+        })
     }
 
     /// Runs the client with these arguments.
@@ -101,18 +92,41 @@ impl Shop {
 
     /// The rows in a pod's database.
     fn rows_in(&self, pod: &str) -> Result<BTreeSet<u64>> {
-        let rows = self
-            .database
-            .person
-            .in_pod(pod, "psql -Atc 'select number from rows'")?;
-        Ok(rows.lines().map(str::parse).collect::<Result<_, _>>()?)
+        rows_in(&self.database, pod)
+    }
+
+    fn check_rows(&self, after: &str) -> Result<()> {
+        self.visitor.check_rows(&self.database, after)
+    }
+}
+
+fn rows_in(database: &Database, pod: &str) -> Result<BTreeSet<u64>> {
+    let rows = database
+        .person
+        .in_pod(pod, "psql -Atc 'select number from rows'")?;
+    Ok(rows.lines().map(str::parse).collect::<Result<_, _>>()?)
+}
+
+impl Visitor {
+    /// Publishes a database through the routers, and waits for the first rows.
+    pub(crate) fn of(database: &Database, platform: &Platform) -> Result<Self> {
+        let owner = &database.person;
+        owner.in_pod(
+            "db-0",
+            "psql -c 'create table rows (number bigint primary key)'",
+        )?;
+        let expose = "expose pod db-0 --name=db --selector=app=db --port=5432 --type=LoadBalancer";
+        crate::kubectl(owner, expose)?;
+        let visitor = Self::start(platform, owner.public_port("db")?)?;
+        visitor.wait_for_rows()?;
+        Ok(visitor)
     }
 
     /// Checks that visitors are served, and that the database has every row that was acknowledged.
-    fn check_rows(&self, after: &str) -> Result<()> {
-        self.visitor.wait_for_rows()?;
-        let acknowledged = self.visitor.acknowledged();
-        let lost = &acknowledged - &self.rows_in("db-0")?;
+    pub(crate) fn check_rows(&self, database: &Database, after: &str) -> Result<()> {
+        self.wait_for_rows()?;
+        let acknowledged = self.acknowledged();
+        let lost = &acknowledged - &rows_in(database, "db-0")?;
         ensure!(
             lost.is_empty(),
             "{after} lost {} of {} rows",
@@ -125,9 +139,7 @@ impl Shop {
         );
         Ok(())
     }
-}
 
-impl Visitor {
     fn start(platform: &Platform, port: u16) -> Result<Self> {
         let acknowledged = Arc::new(Mutex::new(BTreeSet::new()));
         let is_done = Arc::new(AtomicBool::new(false));
@@ -153,7 +165,7 @@ impl Visitor {
         })
     }
 
-    fn acknowledged(&self) -> BTreeSet<u64> {
+    pub(crate) fn acknowledged(&self) -> BTreeSet<u64> {
         self.acknowledged.lock().unwrap().clone()
     }
 

@@ -26,6 +26,7 @@ mod first_disk;
 mod fleet_page;
 mod floods;
 mod grows;
+mod hot_plug;
 mod keycloak;
 mod killed;
 mod large;

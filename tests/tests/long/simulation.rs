@@ -21,6 +21,14 @@ fn the_next_5000_seeds_keep_the_rules() {
     run(5000..10_000);
 }
 
+#[test]
+fn the_first_2000_seeds_with_data_disks_keep_the_rules() {
+    let counts = ::broker::simulation::run_with_disks(shifted(0..2000));
+    let counts = counts.unwrap_or_else(|it| panic!("{it}"));
+    println!("{counts:#?}");
+    assert!(counts["worker's disk moved"] > 0 && counts["master's disk moved"] > 0);
+}
+
 fn run_replication(seeds: Range<u64>) {
     let counts = ::broker::simulation::replication::run(shifted(seeds))
         .unwrap_or_else(|history| panic!("{history}"));

@@ -32,6 +32,18 @@ pub(crate) fn read(tree: &Tree) -> Result<Option<Identity>> {
     }))
 }
 
+/// A host whose data disk is not mounted would pass for a new one, and a master would then get new keys.
+pub(crate) fn require_data_disk(tree: &Tree) -> Result<()> {
+    if tree.at(layout::DATA_DISK_MARKER)?.exists() {
+        let unit = layout::DATA_DISK_UNIT;
+        ensure!(
+            super::run::system(&["systemctl", "start", unit], 150).is_ok(),
+            "its data disk cannot be mounted: see `journalctl --unit {unit}` there"
+        );
+    }
+    Ok(())
+}
+
 /// Refuses to act for a cluster other than the host's own.
 pub(crate) fn check(tree: &Tree, cluster: &Identity) -> Result<()> {
     read(tree)?.map_or(Ok(()), |found| cluster.owns(&found))

@@ -22,7 +22,7 @@ use self::objects::SELECTED_NODE;
 use self::retention::Fate;
 use self::tasks::Task;
 use super::volume::{self, Image, MOUNTED_COPY, USED, Volume, to_quantity};
-use super::{disk, records, server, system};
+use super::{disk, records, server, space, system};
 use crate::controller::{self, Controller, Round};
 
 /// mke2fs's default for a disk.
@@ -99,6 +99,7 @@ impl Controller for StorageController<'_> {
             node: self.node,
             round,
             withheld: Vec::new(),
+            waiting: Vec::new(),
         };
         runner.run(&objects, tasks).await?;
         self.fence.lift()
@@ -112,12 +113,17 @@ struct TaskRunner<'a> {
     round: &'a mut Round,
     /// Volumes that take no new pod, so that they can grow or be repaired once the current one has stopped.
     withheld: Vec<String>,
+    /// The bytes of each request that waits for a larger data disk.
+    waiting: Vec<u64>,
 }
 
 impl TaskRunner<'_> {
     async fn run(&mut self, objects: &Objects, planned: Vec<Task>) -> Result<()> {
         let mut volumes = objects.volumes.items.clone();
         for task in planned {
+            if self.awaits_disk(&task).await? {
+                continue;
+            }
             let result = self.perform(&task).await;
             if let (Ok(()), Task::Provision(volume)) = (&result, &task) {
                 volumes.push(volume.clone());
@@ -132,6 +138,9 @@ impl TaskRunner<'_> {
             self.round.note(result);
         }
         let inventory = disk::inventory()?;
+        if inventory.demand.is_some() {
+            self.round.note(space::publish_demand(self.waiting.clone()));
+        }
         volumes.retain(|it| !self.withheld.iter().any(|name| name == it.name()));
         self.api
             .label_node(tasks::label_changes(&objects.node, &volumes, &inventory))
@@ -139,6 +148,26 @@ impl TaskRunner<'_> {
         self.api
             .publish_room(objects, tasks::room_for(&inventory))
             .await
+    }
+
+    /// Whether a task has to wait until the broker has enlarged the data disk. No watch reports that, so the controller polls.
+    async fn awaits_disk(&mut self, task: &Task) -> Result<bool> {
+        let (Task::Provision(volume) | Task::Grow(volume, ..)) = task else {
+            return Ok(false);
+        };
+        let Some(bytes) = tasks::awaited_room(task, &disk::inventory()?) else {
+            return Ok(false);
+        };
+        self.waiting.push(bytes);
+        self.round.poll_again();
+        let message = format!(
+            "the claim waits until the data disk of {} has grown, after the cluster's next health check: `gatehouse show` starts one, and reports a full quota",
+            self.node
+        );
+        let claim = volume.claim_reference();
+        self.round
+            .note(self.api.warn(&claim, "WaitingForDisk", &message).await);
+        Ok(true)
     }
 
     /// Keeps new pods away from a volume. No watch reports when its current pods have stopped, so the controller polls.

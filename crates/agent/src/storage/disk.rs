@@ -16,7 +16,7 @@ use nix::sys::statvfs::statvfs;
 
 use super::container::{self, Container};
 use super::mounts::Mounts;
-use super::space::Space;
+use super::space::{self, Space};
 use super::system::{self, names, unless_missing};
 use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ORIGINAL_EXISTS, ROOT, mount_point};
 use super::{history, records};
@@ -54,6 +54,7 @@ pub(super) fn inventory() -> Result<Inventory> {
     Ok(Inventory {
         room: space.room(unallocated),
         is_crowded: space.is_crowded(),
+        demand: space::demand(),
         images,
         directories: numbers
             .filter(|it| !names(&volume::directory(it)).is_ok_and(|it| it.is_empty()))

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result};
 use deletion::Reason;
 use serde::{Deserialize, Serialize};
 
+use super::data_disk::{self, DiskRequest};
 use super::snapshot::{Capture, Receive};
 use super::stream::write_result;
 use super::volume::{Image, Location, ORIGINAL_EXISTS, Store};
@@ -59,6 +60,8 @@ pub enum Job {
     StopPods,
     /// Undo [`Job::StopPods`].
     StartPods,
+    /// Prepare or use the host's data disk.
+    DataDisk(DiskRequest),
 }
 
 impl Job {
@@ -104,6 +107,7 @@ pub(crate) fn run(job: &str) -> Result<()> {
         Job::Progress { volume, current } => {
             return write_result(output, receive::progress(&volume, current));
         }
+        Job::DataDisk(request) => return write_result(output, data_disk::run(&request)),
         Job::Receive(request) => receive::run(&request, BufReader::new(io::stdin())),
         Job::Import {
             location,

@@ -70,6 +70,10 @@ impl Mounts {
         Ok(mounts)
     }
 
+    pub(super) fn has_volumes(&self) -> bool {
+        !self.images.is_empty() || !self.containers.is_empty()
+    }
+
     /// The volumes of each pod that has more than one.
     pub(super) fn used_together(&self) -> BTreeSet<BTreeSet<String>> {
         let mut volumes = BTreeMap::<_, BTreeSet<_>>::new();

@@ -20,7 +20,16 @@ const GRACE: Duration = Duration::from_secs(30);
 /// Does nothing if only the controller stops, because pods keep their volumes then.
 pub(crate) fn run() -> Result<()> {
     let mounts = Mounts::read()?;
-    if mounts.images.is_empty() && mounts.containers.is_empty() || !is_shutting_down()? {
+    match mounts.has_volumes() && is_shutting_down()? {
+        true => unmount_volumes(),
+        false => Ok(()),
+    }
+}
+
+/// Stops kubelet and the pods with volumes, and unmounts those. Does nothing on a host that has none.
+pub(super) fn unmount_volumes() -> Result<()> {
+    let mounts = Mounts::read()?;
+    if !mounts.has_volumes() {
         return Ok(());
     }
     // A process that writes to a frozen file system cannot exit.

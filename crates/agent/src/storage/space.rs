@@ -7,9 +7,15 @@ use anyhow::Result;
 use nix::sys::statvfs::statvfs;
 
 use super::volume::ROOT;
+use crate::layout::DATA_DISK_MARKER;
 
 /// A capture writes it when its spool file has filled the disk.
 const EXHAUSTED_MARKER: &str = "/run/gatehouse-storage/exhausted";
+
+/// The controller writes the sizes of the requests into it that wait for a larger data disk.
+const DEMAND_FILE: &str = "/run/gatehouse-storage/demand";
+/// The broker considers no more requests at once.
+const MAX_DEMANDS: usize = 20;
 
 pub(super) const NO_ROOM: &str =
     "the volume's worker has no room for a snapshot: free some space, or move a volume";
@@ -56,6 +62,27 @@ impl Space {
     pub(super) fn room(&self, unallocated: u64) -> u64 {
         self.available.saturating_sub(self.reserve + unallocated)
     }
+}
+
+/// See [`Inventory::demand`](super::volume::Inventory::demand).
+pub(super) fn demand() -> Option<Vec<u64>> {
+    fs::exists(DATA_DISK_MARKER).is_ok_and(|it| it).then(|| {
+        let text = fs::read_to_string(DEMAND_FILE).unwrap_or_default();
+        text.lines().filter_map(|it| it.parse().ok()).collect()
+    })
+}
+
+/// The smallest requests come first, so that one beyond the quota holds up no other.
+pub(super) fn publish_demand(mut requests: Vec<u64>) -> Result<()> {
+    requests.sort_unstable();
+    let sums = requests.into_iter().scan(0_u64, |sum, bytes| {
+        *sum = sum.saturating_add(bytes);
+        Some(format!("{sum}\n"))
+    });
+    Ok(fs::write(
+        DEMAND_FILE,
+        String::from_iter(sums.take(MAX_DEMANDS)),
+    )?)
 }
 
 /// Makes the worker count as crowded for a while, so that the caller of a capture can try again without a spool file.

@@ -109,6 +109,9 @@ pub struct Inventory {
     pub used_together: BTreeSet<BTreeSet<String>>,
     /// Whether its disk is so full that volumes may get no snapshots.
     pub is_crowded: bool,
+    /// If its volumes are on a data disk, which can grow: the room that the first waiting claim needs, the first two, and so on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demand: Option<Vec<u64>>,
 }
 
 /// One copy of a volume.

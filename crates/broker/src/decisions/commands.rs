@@ -4,7 +4,7 @@ use config::error::quoted;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::decisions::orders;
+use crate::decisions::{disks, orders};
 use crate::model::record::{
     Cluster, Consent, DiskLoss, Phase, ReplaceRequest, Settings, SkipBackup, Slot, SlotState,
 };
@@ -73,7 +73,7 @@ pub(crate) fn run(
         Command::CancelReplace(node) => {
             let slot = find(cluster, node)?;
             slot.consent = None;
-            slot.disk_loss.take_if(|it| *it == DiskLoss::Operator);
+            slot.withdraw_host_loss(|it| it == DiskLoss::Operator);
             slot.request.take().ok_or_else(|| {
                 Rejection::NotFound(format!("nobody has asked to replace {node}: to stop an automatic replacement, pause the cluster"))
             })?;
@@ -131,6 +131,11 @@ fn replace(
         )))
     };
     if let Some(kept) = cluster.kept_hosts.iter_mut().find(|it| it.node == node) {
+        if kept.disk.is_some() && waiver != Some(Waiver::AcceptDataLoss) {
+            return refuse(
+                "it has left already, and its data disk is kept; use --accept-data-loss to delete that",
+            );
+        }
         kept.is_given_up |= waiver.is_some();
         return match waiver {
             Some(_) => Ok(()),
@@ -154,7 +159,7 @@ fn replace(
         false => ReplaceRequest::Always,
     });
     match waiver {
-        Some(Waiver::DiskLost) => slot.disk_loss = slot.disk_loss.or(Some(DiskLoss::Operator)),
+        Some(Waiver::DiskLost) => disks::report_host_loss(cluster, node, DiskLoss::Operator),
         _ => slot.consent = waiver.map(|_| Consent::Operator),
     }
     cluster.check_at = 0;
@@ -173,6 +178,9 @@ fn obstacle(
     let is_unreachable = cluster.is_unreachable(&slot.name) || slot.state == SlotState::Dead;
     let is_running = has_api && cluster.down_since(&slot.name).is_none();
     let claims = cluster.claims_at_risk(&slot.name).join(", ");
+    let has_disk = disks::of_node(cluster, slot).is_some_and(|_| !slot.has_pending_disk());
+    // A single host may have had volumes elsewhere too.
+    let is_lossless = has_disk && (slot.role == Role::Master || waiver == Some(Waiver::DiskLost));
     let reason = if cluster.phase != Phase::Running {
         "the cluster is not running"
     } else if at.is_paused(cluster) {
@@ -189,6 +197,8 @@ fn obstacle(
         return None;
     } else if !slot.role.is_master() {
         "the cluster's API does not respond; revive or replace its masters first"
+    } else if is_lossless && waiver != Some(Waiver::AcceptDataLoss) {
+        return None;
     } else if !is_unreachable {
         "it responds to SSH, but the cluster's API does not; repair it, or restore the cluster in place"
     } else if cluster.backups.is_empty() {

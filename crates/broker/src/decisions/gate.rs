@@ -2,13 +2,14 @@
 //!
 //! Every call that destroys something takes a [`Permit`], which only [`decide`] makes.
 
+use config::roles::Role;
 use deletion::{Expiry, Reason};
 
-use crate::decisions::volumes;
-use crate::driver::NodeFacts;
+use crate::decisions::{disks, volumes};
+use crate::driver::{NodeFacts, Report};
 use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Phase, Slot, SlotState, Stage};
+use crate::model::record::{Cluster, Disk, DiskStage, Phase, Slot, SlotState, Stage};
 use crate::model::situation::Situation;
 
 /// A tenant can kill its own workers, and must not hold the provider's hosts that way.
@@ -23,8 +24,12 @@ pub(crate) enum Asset<'a> {
     RecentWrites(&'a Slot, &'a NodeFacts),
     /// All nodes.
     Installation,
-    /// The provider's host with this key, and its disks.
+    /// The provider's host with this key, and any data disk of its node.
     Host(&'a str),
+    /// A node's host without its data disk, which another host takes over. The check must have been made just before.
+    Machine(&'a Slot, &'a Report),
+    /// The data disk of the node with this name.
+    Disk(&'a str),
     /// An older backup, just after a new one was verified.
     Backup { index: usize, others: OtherBytes },
     /// All backups, and the record.
@@ -85,10 +90,17 @@ pub(crate) fn decide(
         // A failed cluster spares the hosts with restored volumes, and `Deleting` follows a request and the final backup.
         Asset::Installation => matches!(cluster.phase, Phase::Failed | Phase::Deleting),
         Asset::Host(key) => has_left(cluster, key, at)?,
+        Asset::Machine(slot, report) => check_machine(cluster, slot, report).map(|()| true)?,
+        // Only the release of its node's host, for which the gate has judged the disk's data, makes it spent.
+        Asset::Disk(node) => {
+            cluster.disks.spent.iter().any(|it| it.node == node)
+                && cluster.data_disks().all(|it| it.0 != node)
+        }
         Asset::Backup { index, others } => is_superseded(cluster, index, others, at),
         Asset::Archive => {
             cluster.phase == Phase::Deleted
                 && cluster.kept_hosts.is_empty()
+                && !cluster.has_disks()
                 && purge_at(cluster, at).is_some_and(|it| it <= at.now)
         }
     };
@@ -142,7 +154,40 @@ fn check_node(
     }
 }
 
+/// Nothing is lost with a host if all of its node's data is on the data disk.
+fn check_machine(cluster: &Cluster, slot: &Slot, report: &Report) -> Result<(), Refusal> {
+    let disk = disks::of_node(cluster, slot).ok_or(Refusal::Needed)?;
+    if disk.is_host_destroyed {
+        return Ok(());
+    }
+    let is_gone = disk.host_loss.is_some();
+    let elsewhere = match slot.role {
+        _ if disk.stage != DiskStage::InService && !is_gone => return Err(Refusal::Needed),
+        Role::Master => Some(Vec::new()),
+        Role::Worker => report.off_disk(&slot.name),
+        // Its own API knows of a claim on a host path, which may be newer than the last check.
+        Role::Single => {
+            let health = cluster.health.as_ref().filter(|_| is_gone);
+            health.map(|it| it.off_disk.get(&slot.name).cloned().unwrap_or_default())
+        }
+    };
+    match elsewhere.ok_or(Refusal::Unknown)? {
+        claims if claims.is_empty() => Ok(()),
+        claims => Err(Refusal::Claims(claims)),
+    }
+}
+
 fn has_left(cluster: &Cluster, key: &str, at: &Situation<'_>) -> Result<bool, Refusal> {
+    let staying = cluster
+        .slots
+        .iter()
+        .filter(|it| it.state != SlotState::Releasing);
+    let mut others = staying
+        .flat_map(|it| &it.disk)
+        .flat_map(Disk::other_machines);
+    if others.any(|machine| cluster.key_named(machine) == key) {
+        return Ok(false);
+    }
     if let Some(index) = cluster
         .kept_hosts
         .iter()

@@ -6,13 +6,13 @@ use std::time::Duration;
 use config::roles::Role;
 
 use crate::decisions::slots::Review;
-use crate::decisions::{applications, control_plane, volumes};
+use crate::decisions::{applications, control_plane, handover, volumes};
 use crate::driver::{NodeFacts, Report};
 use crate::model::bounds::{MAX_ITEMS, bounded, bounded_to, claims_per_node, cut};
 use crate::model::clock::{Millis, after};
 use crate::model::record::{
-    Chore, Cluster, Consent, DiskLoss, Domain, Drift, Health, LONGEST_GAP, Loss, Patches,
-    ReplaceRequest, Settings, SlotState, Stage, WaitingVolumes,
+    Chore, Cluster, Consent, DiskLoss, DiskStage, Domain, Drift, Health, LONGEST_GAP, Loss,
+    Patches, ReplaceRequest, Settings, Slot, SlotState, Stage, WaitingVolumes,
 };
 use crate::model::situation::Situation;
 
@@ -74,6 +74,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
     };
     if report.claims.is_none() {
         (health.claims, health.at_risk) = (before.claims, before.at_risk);
+        health.off_disk = before.off_disk;
     }
     // A spare brings room for volumes.
     let workers = cluster
@@ -116,7 +117,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
             _ => {}
         }
         if facts.is_up == Some(true) || (slot.is_member() && report.responds(&slot.name)) {
-            slot.disk_loss = None;
+            slot.withdraw_host_loss(|_| true);
         }
         if let Some(claims) = report.superseded.get(&slot.name) {
             // An early restore point backs them up.
@@ -133,7 +134,15 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         if let Some(claims) = report.claims_on(&slot.name).filter(|it| !it.is_empty()) {
             let mut fixed = claims.clone();
             fixed.retain(|it| !report.is_portable(&slot.name, it));
-            if expects_spare || !report.without_room.contains(&slot.name) {
+            let disk = slot.disk.as_ref().filter(|it| it.stage > DiskStage::Blank);
+            let off_disk = disk.and_then(|_| report.off_disk(&slot.name));
+            if let Some(claims) = off_disk.as_ref().filter(|it| !it.is_empty()) {
+                let claims = bounded_to(claims, listed_claims);
+                health.off_disk.insert(slot.name.clone(), claims);
+            }
+            if off_disk.is_some_and(|it| it.is_empty()) && !slot.has_pending_disk() {
+                health.at_risk.insert(slot.name.clone(), Vec::new());
+            } else if expects_spare || !report.without_room.contains(&slot.name) {
                 let at_risk =
                     Vec::from_iter(fixed.iter().filter(|_| slot.disk_loss.is_none()).cloned());
                 health.at_risk.extend(
@@ -159,8 +168,16 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
     for kept in &mut cluster.kept_hosts {
         kept.since = since(Some(kept.since));
     }
+    let is_newly_silent = |slot: &Slot| {
+        slot.disk.is_some()
+            && report.unreachable.contains(&slot.name)
+            && !before.unreachable.contains(&slot.name)
+    };
     cluster.check_at = match health.problems.is_empty() {
         true => after(now, every),
+        false if cluster.slots.iter().any(is_newly_silent) => {
+            after(now, every.min(handover::SECOND_LOOK))
+        }
         false => after(now, every.min(UNHEALTHY_EVERY)),
     };
     // A record of format 1 does not say what its hosts have. Settings that created it or keep it healthy are worth rolling back to.
@@ -190,6 +207,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         at: *at,
     };
     let has_work = review.has_work(cluster)
+        || review.has_handover_work(cluster)
         || !review.rescues(cluster).is_empty()
         || control_plane::recovery(cluster, at).is_some();
     if let Some(health) = &mut cluster.health {
@@ -216,10 +234,14 @@ fn record_volumes(cluster: &mut Cluster, report: &Report, at: &Situation<'_>) {
             .filter(|it| volumes::is_too_old(cluster, node, *it.1, at));
         let too_old = Vec::from_iter(too_old.map(|it| it.0.clone()));
         // Without an entry, all its claims are at risk already.
+        let is_on_disk = cluster.slot(node).is_some_and(|it| {
+            it.disk.is_some() && !it.has_pending_disk() && report.off_disk(node) == Some(Vec::new())
+        });
         let at_risk = cluster
             .health
             .as_mut()
-            .and_then(|it| it.at_risk.get_mut(node));
+            .and_then(|it| it.at_risk.get_mut(node))
+            .filter(|_| !is_on_disk);
         if let Some(claims) = at_risk.filter(|_| !too_old.is_empty()) {
             claims.extend(too_old);
             *claims = bounded(claims);
@@ -289,6 +311,19 @@ pub(crate) fn check_for_reader(cluster: &Cluster, now: Millis) -> Option<Cluster
             ..cluster.clone()
         },
     )
+}
+
+/// The cluster with an earlier check, if the route registry has lost this node and a data disk can bring it back. A tenant that
+/// withdraws its routes all the time gets no more checks than by reading.
+pub(crate) fn check_for_absence(cluster: &Cluster, node: &str, now: Millis) -> Option<Cluster> {
+    cluster
+        .slot(node)
+        .filter(|it| it.is_member() && it.disk.is_some())?;
+    let check_at = after(cluster.health.as_ref()?.checked, FRESH_FOR).max(now);
+    (check_at < cluster.check_at).then(|| Cluster {
+        check_at,
+        ..cluster.clone()
+    })
 }
 
 /// Whether the cluster has had no check within [`FRESH_FOR`].

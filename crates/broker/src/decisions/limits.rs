@@ -81,8 +81,16 @@ impl<'a> Breaker<'a> {
             BTreeSet::from_iter(parties).len() + 1 >= self.threshold
         };
         let failed = cluster.health.iter().flat_map(|it| &it.failed);
+        // A master with a data disk is replaced without an API, through which a check would find it failed.
+        let masters = cluster
+            .slots
+            .iter()
+            .filter(|it| it.role.is_master() && it.disk.is_some());
+        let silent = masters.filter_map(|it| Some((&it.name, cluster.without_api_since()?)));
         failed
-            .filter(|it| counted(*it.1, &self.at).is_some_and(is_outage))
+            .map(|(node, since)| (node, *since))
+            .chain(silent)
+            .filter(|it| counted(it.1, &self.at).is_some_and(is_outage))
             .map(|it| it.0.clone())
             .collect()
     }

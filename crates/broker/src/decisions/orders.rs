@@ -83,6 +83,7 @@ pub(crate) fn create(
         control_plane_restored: None,
         slots: Vec::new(),
         kept_hosts: Vec::new(),
+        disks: Default::default(),
         slots_created: 0,
         operation: Operation::new(OperationKind::Create, now),
         history: Vec::new(),

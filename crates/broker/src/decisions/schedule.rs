@@ -183,6 +183,9 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
             .iter()
             .any(|it| it.state == SlotState::Releasing),
     };
+    // A disk without an ID waits for the sweep.
+    let mut spent = cluster.disks.spent.iter();
+    let has_surplus = has_surplus || spent.any(|it| it.id.is_some() || cluster.sweep_at.is_none());
     let sweep_at = cluster
         .sweep_at
         .map(|it| plausible(it, config.provider.timeout, now));
@@ -194,8 +197,9 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
         ),
         (
             Chore::Purge,
-            gate::purge_at(cluster, at)
-                .filter(|_| sweep_at.is_none() && cluster.kept_hosts.is_empty()),
+            gate::purge_at(cluster, at).filter(|_| {
+                sweep_at.is_none() && cluster.kept_hosts.is_empty() && !cluster.has_disks()
+            }),
         ),
     ];
     if cluster.phase == Phase::Running {

@@ -15,9 +15,6 @@ use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Cluster, KeptHost, Phase, Shape, Slot, SlotState, Stage};
 use crate::model::situation::Situation;
 
-/// A host that has failed to join this often is exchanged for another.
-const JOIN_ATTEMPTS: u32 = 3;
-
 /// Adds slots until the shape is filled, and one more for the role `spare`. Drops slots that need no host any more.
 pub(crate) fn grow(cluster: &mut Cluster, shape: &Shape, spare: Option<Role>) {
     for role in Role::ALL {
@@ -34,8 +31,7 @@ pub(crate) fn grow(cluster: &mut Cluster, shape: &Shape, spare: Option<Role>) {
         }
         for _ in 0..missing {
             cluster.slots_created += 1;
-            let kind = if role.is_master() { "master" } else { "worker" };
-            let name = format!("{kind}-{}", cluster.slots_created);
+            let name = Slot::name_of(role, cluster.slots_created);
             cluster
                 .slots
                 .push(Slot::new(name, role, shape.size_of(role)));
@@ -61,7 +57,7 @@ pub(crate) fn grow_within_limit(
 /// Whether a host may have to go, which takes a [`Review`].
 pub(crate) fn needs_review(cluster: &Cluster, shape: &Shape) -> bool {
     let has_extras = |role: &Role| cluster.members(*role).count() > shape.count(*role);
-    let is_in_doubt = |it: &Slot| it.is_departing() || (it.is_member() && cannot_join(it));
+    let is_in_doubt = |it: &Slot| it.is_departing() || (it.is_member() && it.cannot_join());
     cluster.phase == Phase::Running
         && (Role::ALL.iter().any(has_extras) || cluster.slots.iter().any(is_in_doubt))
 }
@@ -106,16 +102,12 @@ pub(crate) fn charge(cluster: &mut Cluster, shape: &Shape, failure: &Failure, at
         let may_discard =
             cluster.phase == Phase::Running || limits::check_substitutions(cluster, at.now).is_ok();
         if may_discard
-            && cannot_join(slot)
+            && slot.cannot_join()
             && gate::decide(cluster, Asset::Node(slot, &NodeFacts::default()), at).is_ok()
         {
             take_out(cluster, shape, index, SlotState::Releasing, at);
         }
     }
-}
-
-fn cannot_join(slot: &Slot) -> bool {
-    slot.stage != Stage::Joined && (slot.unfit.is_some() || slot.join_failures >= JOIN_ATTEMPTS)
 }
 
 /// Sets aside the hosts that have left with data that no backup has.
@@ -132,6 +124,8 @@ pub(crate) fn keep_for_data(cluster: &mut Cluster, now: Millis) {
             awaits_consent,
             is_backed_up: slot.is_backed_up,
             has_returned: false,
+            disk: slot.disk,
+            machine: slot.machine,
         }));
     }
 }

@@ -25,6 +25,10 @@ pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
             .flat_map(|it| it.tenant_problems.clone()),
     );
     notices.extend(of_full_volumes(cluster));
+    let disk_failure = cluster.health.iter().flat_map(|it| &it.disk_failure);
+    notices.extend(disk_failure.map(|(node, failure)| {
+        format!("claims on {node} wait for room: {}", failure.for_tenant())
+    }));
     notices.extend(of_patches(cluster, at));
     let (shape, shared) = (
         &cluster.shape,
@@ -123,6 +127,19 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
             cluster.claims_on(&it.name).join(", ")
         )
     });
+    let on_disks = cluster.members(Role::Worker).filter(|it| {
+        it.disk.is_some()
+            && cluster.down_since(&it.name).is_some()
+            && !cluster.claims_on(&it.name).is_empty()
+            && cluster.claims_at_risk(&it.name).is_empty()
+    });
+    let on_disks = on_disks.map(|it| {
+        format!(
+            "{} is down, and the volumes of {} wait on its data disk until it has a working host",
+            it.name,
+            cluster.claims_on(&it.name).join(", ")
+        )
+    });
     let restored = cluster
         .health
         .iter()
@@ -137,6 +154,7 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
     });
     lost.chain(held)
         .chain(stranded)
+        .chain(on_disks)
         .chain(restored)
         .chain(control_plane)
         .chain(of_superseded(cluster, at))
@@ -175,6 +193,16 @@ fn of_held(cluster: &Cluster, slot: &Slot) -> String {
         text += &format!(
             "; {} would be lost without a backup",
             without_backup.join(", ")
+        );
+    }
+    if let Some(claims) = cluster
+        .health
+        .as_ref()
+        .and_then(|it| it.off_disk.get(&slot.name))
+    {
+        text += &format!(
+            "; its data disk moves to a new host without a loss if you delete {}, which that disk does not hold",
+            claims.join(", ")
         );
     }
     // The list may end with the number of further claims.

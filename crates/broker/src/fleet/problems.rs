@@ -4,10 +4,11 @@ use super::{Problem, Reporter, notices, verb};
 use crate::decisions::health;
 use crate::decisions::patches::Schedule;
 use crate::decisions::schedule::{self, Task};
-use crate::decisions::{control_plane, gate, limits, volumes};
+use crate::decisions::{control_plane, disks, gate, limits, volumes};
 use crate::model::clock::{DAY, Millis, after};
 use crate::model::record::{
-    Chore, Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, Stage, UpgradeState,
+    Chore, Cluster, Device, OperationKind, OperationState, Phase, RolloutState, Slot, Stage,
+    UpgradeState,
 };
 
 /// A failed update is rolled back, so it needs attention only for this long.
@@ -97,6 +98,19 @@ impl Reporter<'_> {
             );
             problems.push(problem("create", 0, &text));
         }
+        let disk_failure = cluster.health.iter().flat_map(|it| &it.disk_failure);
+        for (node, failure) in disk_failure.filter(|it| !it.1.is_tenants()) {
+            let text =
+                format!("claims wait, because the data disk of {node} cannot grow: {failure}");
+            problems.push(problem("health", 0, &text));
+        }
+        if !cluster.disks.unowned.is_empty() {
+            let text = format!(
+                "the provider lists the data disks {}, which no node owns: they may hold the tenant's data, so delete them yourself once you know that they do not",
+                cluster.disks.unowned.join(", ")
+            );
+            problems.push(problem("release", 0, &text));
+        }
         for (index, kept) in cluster.kept_hosts.iter().enumerate() {
             if cluster.phase != Phase::Deleted
                 && gate::release_at(cluster, index, &self.at).is_none()
@@ -106,9 +120,18 @@ impl Reporter<'_> {
                 } else {
                     " once it responds"
                 };
+                let replace = format!("provisioner fleet replace {} {}", cluster.name, kept.node);
+                let way_out = match kept.disk.as_ref().and_then(|it| it.device.as_ref()) {
+                    Some(Device { id, .. }) => format!(
+                        "if its machine is gone, read its data disk {id} on another, and to give its data up, add --accept-data-loss to `{replace}`"
+                    ),
+                    None => format!(
+                        "if its disk is gone, run `{replace} --disk-lost`, and to give its data up, use --accept-data-loss instead"
+                    ),
+                };
                 let text = format!(
-                    "{1} is kept for data that the backups may lack: its volumes are backed up{when}, and host paths must be copied by hand; if its disk is gone, run `provisioner fleet replace {0} {1} --disk-lost`, and to give its data up, use --accept-data-loss instead",
-                    cluster.name, kept.node
+                    "{} is kept for data that the backups may lack: its volumes are backed up{when}, and host paths must be copied by hand; {way_out}",
+                    kept.node
                 );
                 problems.push(problem("replace", 0, &text));
             }
@@ -177,7 +200,7 @@ impl Reporter<'_> {
             )
         };
         let is_awaited =
-            |slot: &&Slot| cluster.is_unreachable(&slot.name) && slot.disk_loss.is_none();
+            |slot: &&Slot| cluster.is_unreachable(&slot.name) && slot.host_loss().is_none();
         let replace_after = self.at.config.maintenance.replace_after;
         let is_overdue = |since| after(since, replace_after) <= self.at.now;
         if cluster.without_api_since().is_some_and(is_overdue) {
@@ -186,6 +209,13 @@ impl Reporter<'_> {
                 .filter(|it| it.stage != Stage::Unused)
                 .filter(is_awaited)
             {
+                if disks::of_node(cluster, slot).is_some() {
+                    texts.push(format!(
+                        "{} is unreachable, and no API server responds without it: revive it; if its machine is gone, run `provisioner fleet replace {name} {0} --disk-lost`, which gives its data disk to a new host",
+                        slot.name
+                    ));
+                    continue;
+                }
                 texts.push(format!(
                     "{} is unreachable, and no API server responds without it: {}, which restores the control plane on a new host and leaves the workers running",
                     slot.name,
@@ -219,7 +249,7 @@ impl Reporter<'_> {
                 && notices::has_needed_volumes(cluster, it)
         };
         for slot in notices::held(cluster).chain(cluster.slots.iter().filter(waits)) {
-            let remedy = match slot.disk_loss {
+            let remedy = match slot.host_loss() {
                 None if cluster.is_unreachable(&slot.name) => if_lost(slot),
                 None if cluster.down_since(&slot.name).is_none() => format!(
                     "ask the tenant to delete the claims, or run `provisioner fleet replace {name} {} --cancel`",

@@ -130,6 +130,8 @@ impl Pool {
                 zones: leases.zones(),
                 stopped: Vec::new(),
                 lost: Vec::new(),
+                offers_disks: false,
+                disks: Vec::new(),
             })
         })
     }

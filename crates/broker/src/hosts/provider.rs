@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::hosts::first_boot::{CloudConfig, LOGIN_USER};
 use crate::hosts::program;
 use crate::model::failure::{Failure, FailureKind};
-pub use crate::model::record::Host;
+pub use crate::model::record::{Device, Host};
 
 /// The exit status with which a provider says that a retry is futile: `EX_UNAVAILABLE` of sysexits.h.
 pub const NO_CAPACITY: u8 = 69;
@@ -52,6 +52,9 @@ pub struct Acquire {
     /// The addresses of the cluster's other hosts. A new machine must not get one, even if that host no longer exists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reserved_addresses: Vec<IpAddr>,
+    /// The key of the data disk that the host is to take over. Only `zones` are acceptable then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<String>,
     /// What a new machine should boot with. It is different in each request, also for the same key.
     #[serde(flatten)]
     pub cloud_config: Option<CloudConfig>,
@@ -62,6 +65,9 @@ pub struct Acquire {
 pub struct List {
     /// The cluster's name.
     pub cluster: String,
+    /// Whether the broker reads only `stopped` and `lost`, so that an outage of the provider's storage need not fail the call.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_states: bool,
 }
 
 /// The response to `list`: every host of the cluster, half-created ones included.
@@ -78,6 +84,77 @@ pub struct Listing {
     /// The keys of the hosts whose machines and disks no longer exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
+    /// Whether new hosts get data disks. Such a provider has the verbs `attach`, `destroy` and `release-disk`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offers_disks: bool,
+    /// The cluster's data disks, half-created ones included.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<ListedDisk>,
+}
+
+/// A data disk in a [`Listing`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedDisk {
+    /// The key that it was created with.
+    pub key: String,
+    /// The provider's name for it.
+    pub id: String,
+    /// Its size.
+    pub bytes: u64,
+    /// The key of the host that it is attached to.
+    #[serde(default)]
+    pub host: Option<String>,
+}
+
+/// What a provider can supply.
+pub(crate) struct Offer {
+    /// Its failure domains, if it has any.
+    pub(crate) zones: Vec<String>,
+    pub(crate) has_disks: bool,
+}
+
+/// The request of `attach`. It creates, enlarges and attaches a disk, as far as that is still to be done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attach {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The key of the host.
+    pub key: String,
+    /// The provider's name for the host.
+    pub id: String,
+    /// The key of the disk: the cluster's name, a dash and the node's name.
+    pub disk: String,
+    /// The provider's name for the disk, once it has given one. It must not create another then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_id: Option<String>,
+    /// The smallest acceptable size, in whole GiB.
+    pub bytes: u64,
+}
+
+/// The request of `destroy`. The machine ends for good, while its address stays reserved until its key is released.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Destroy {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The key that the host was acquired with.
+    pub key: String,
+    /// The provider's name for it.
+    pub id: String,
+    /// As [`Release::location`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+}
+
+/// The request of `release-disk`. It succeeds, and changes nothing, if the key has no disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseDisk {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The key of the disk.
+    pub disk: String,
+    /// As [`Release::location`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
 }
 
 /// What the provider knows about the hosts that a health check could not reach.
@@ -196,33 +273,73 @@ impl Provider<'_> {
         Ok(host)
     }
 
-    /// The zones in which a cluster can get hosts; none if the provider has no failure domains.
-    pub(crate) fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure> {
-        let zones = self.listing(cluster)?.zones;
+    pub(crate) fn offer(&self, cluster: &str) -> Result<Offer, Failure> {
+        let Listing {
+            zones,
+            offers_disks: has_disks,
+            ..
+        } = self.listing(cluster, false)?;
         if zones.len() > MAX_ZONES || !zones.iter().all(|zone| is_zone(zone)) {
             let reason =
                 format!("zones must have at most {MAX_ZONES} names of 1 to {MAX_ZONE_BYTES} bytes");
             return Err(unusable("list", reason));
         }
-        Ok(zones)
+        Ok(Offer { zones, has_disks })
     }
 
-    fn listing(&self, cluster: &str) -> Result<Listing, Failure> {
+    fn listing(&self, cluster: &str, only_states: bool) -> Result<Listing, Failure> {
         let request = List {
             cluster: cluster.to_owned(),
+            only_states,
         };
         parse("list", &self.call("list", &request)?)
     }
 
-    /// Only hosts with the cluster's own keys: a provider that ignores `cluster` must not cost other clusters their hosts.
     pub(crate) fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
-        let mut hosts = self.listing(cluster)?.hosts;
-        hosts.retain(|it| {
-            it.key
-                .strip_prefix(cluster)
+        Ok(self.list_with_disks(cluster)?.0)
+    }
+
+    /// Only what has the cluster's own keys: a provider that ignores `cluster` must not cost other clusters their hosts.
+    pub(crate) fn list_with_disks(
+        &self,
+        cluster: &str,
+    ) -> Result<(Vec<Listed>, Vec<ListedDisk>), Failure> {
+        let Listing {
+            mut hosts,
+            mut disks,
+            ..
+        } = self.listing(cluster, false)?;
+        let is_own = |key: &str| {
+            key.strip_prefix(cluster)
                 .is_some_and(|it| it.starts_with('-'))
-        });
-        Ok(hosts)
+        };
+        hosts.retain(|it| is_own(&it.key));
+        disks.retain(|it| is_own(&it.key));
+        Ok((hosts, disks))
+    }
+
+    pub(crate) fn attach(&self, request: &Attach) -> Result<Device, Failure> {
+        let device: Device = parse("attach", &self.call("attach", request)?)?;
+        let is_valid = |text: &str| (1..=MAX_ID_BYTES).contains(&text.len());
+        if !is_valid(&device.id) || !is_valid(&device.serial) {
+            let reason = format!("id and serial must have 1 to {MAX_ID_BYTES} bytes");
+            return Err(unusable("attach", reason));
+        }
+        match &request.disk_id {
+            Some(id) if *id != device.id => Err(unusable(
+                "attach",
+                format!("id must be {id}, as in the request"),
+            )),
+            _ => Ok(device),
+        }
+    }
+
+    pub(crate) fn destroy(&self, request: &Destroy) -> Result<(), Failure> {
+        self.call("destroy", request).map(drop)
+    }
+
+    pub(crate) fn release_disk(&self, request: &ReleaseDisk) -> Result<(), Failure> {
+        self.call("release-disk", request).map(drop)
     }
 
     /// Every cluster that has a host.
@@ -250,6 +367,7 @@ impl Provider<'_> {
             tenant_limit: None,
             zones: Vec::new(),
             reserved_addresses: Vec::new(),
+            disk: None,
             cloud_config: None,
         })
     }
@@ -261,7 +379,7 @@ impl Provider<'_> {
             ..self.0.clone()
         };
         let provider = Provider(&brief);
-        let Listing { stopped, lost, .. } = provider.listing(&request.cluster)?;
+        let Listing { stopped, lost, .. } = provider.listing(&request.cluster, true)?;
         let mut request = request.clone();
         request.keys.retain(|key| stopped.contains(key));
         if !request.keys.is_empty() {
@@ -340,7 +458,7 @@ mod tests {
         let program = responding(hosts);
         let listed = Provider(&program).list("k1").unwrap();
         assert_eq!(listed.iter().map(|it| &*it.id).collect::<Vec<_>>(), ["1"]);
-        assert_eq!(Provider(&program).zones("k1").unwrap(), [""; 0]);
+        assert_eq!(Provider(&program).offer("k1").unwrap().zones, [""; 0]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod binding;
 mod cluster;
 mod component;
 mod controls;
+mod disk;
 mod domain;
 mod host;
 mod operation;
@@ -24,6 +25,7 @@ pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Loss, Phase, S
 pub use component::Component;
 pub use controls::Controls;
 pub(crate) use controls::LONGEST_GAP;
+pub use disk::{Device, Disk, DiskStage, Disks, SpentDisk, Successor};
 pub use domain::Domain;
 pub use host::Host;
 pub use operation::{LockWait, Operation, OperationKind, OperationState, SkipBackup};

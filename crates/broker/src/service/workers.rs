@@ -28,7 +28,11 @@ pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
         let broker = Arc::clone(broker);
         thread_of(lane).spawn(move || dispatch(&broker, lane))
     };
-    for (name, run) in [("survey", survey as fn(&Broker)), ("traffic", read_traffic)] {
+    for (name, run) in [
+        ("survey", survey as fn(&Broker)),
+        ("traffic", read_traffic),
+        ("absences", super::absences::watch),
+    ] {
         let own = Arc::clone(broker);
         thread::Builder::new()
             .name(name.to_owned())

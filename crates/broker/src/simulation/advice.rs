@@ -60,6 +60,16 @@ impl World {
                 Command::ReplaceLost(node)
             } else if is_advised("cancel") {
                 Command::CancelReplace(node)
+            } else if advises(summary, &format!("the data disk of {node} cannot be moved"))
+                && !self.is_disk_in_use(&cluster.key_named(&node))
+            {
+                self.machines
+                    .entry(machine.key())
+                    .and_modify(|it| it.is_written_off = true);
+                Command::Replace {
+                    node,
+                    accept_data_loss: true,
+                }
             } else if is_advised("accept-data-loss") {
                 Command::Replace {
                     node,

@@ -10,12 +10,15 @@ use crate::decisions::gate::Permit;
 use crate::decisions::schedule::{Lane, Task};
 use crate::decisions::volumes;
 use crate::driver::{
-    BackupReport, BackupRules, Context, NodeFacts, Report, SupersededBackup, VolumeChange,
+    BackupReport, BackupRules, Context, DiskWork, NodeFacts, Report, SupersededBackup, VolumeChange,
 };
-use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize, SilentHosts, Start};
+use crate::hosts::provider::{
+    Acquire, Attach, Destroy, Device, Host, Listed, ListedDisk, Offer, Release, ReleaseDisk,
+    Resize, SilentHosts, Start,
+};
 use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Phase, Rollout, Subject};
+use crate::model::record::{Chore, Cluster, Phase, Rollout, Subject};
 use crate::model::situation::{Policy, Situation};
 use crate::storage::view::Job;
 use crate::tasks::{Backend, Desired};
@@ -114,6 +117,18 @@ impl Backend for Simulated<'_> {
         let mut world = self.world()?;
         let mut cluster = (*world.records[&self.job.key]).clone();
         change(&mut cluster)?;
+        // An upgrade replaces the workers with volumes that have no data disk.
+        let is_upgrade = matches!(self.job.task, Task::Order | Task::Chore(Chore::Upgrade));
+        if is_upgrade && world.offers_disks() {
+            for slot in cluster
+                .slots
+                .iter()
+                .filter(|it| it.request.is_some() && it.disk.is_none())
+            {
+                let machine = world.machines.entry(cluster.key_of(&slot.name));
+                machine.and_modify(|it| it.is_unwanted = true);
+            }
+        }
         world.put(cluster.clone());
         Ok(cluster)
     }
@@ -130,7 +145,7 @@ impl Backend for Simulated<'_> {
                 false => State::On,
             };
             let node = &request.key[request.cluster.len() + 1..];
-            let machine = Machine::new(
+            let mut machine = Machine::new(
                 &request.cluster,
                 node,
                 request.role,
@@ -141,7 +156,10 @@ impl Backend for Simulated<'_> {
                 "{} is acquired: rack {}, {:?}",
                 request.key, machine.rack, machine.state
             ));
-            world.check_acquire(self, request.role);
+            machine.is_successor = request.disk.is_some();
+            if !machine.is_successor {
+                world.check_acquire(self, request.role);
+            }
             world.machines.insert(request.key.clone(), machine);
         }
         drop(world);
@@ -151,7 +169,7 @@ impl Backend for Simulated<'_> {
             5 * MINUTE
         };
         self.wait(longest, FailureKind::Provider)?
-            .check_daily_limit(self, request.role);
+            .check_daily_limit(self, request);
         Ok(Host {
             id: request.key.clone(),
             ..Host::at(Ipv4Addr::UNSPECIFIED.into())
@@ -162,19 +180,53 @@ impl Backend for Simulated<'_> {
         unreachable!("the simulated provider returns hosts that have booted")
     }
 
-    fn zones(&self, _: &str) -> Result<Vec<String>, Failure> {
-        Ok(Vec::new())
+    fn offer(&self, _: &Cluster) -> Result<Offer, Failure> {
+        Ok(Offer {
+            zones: Vec::new(),
+            has_disks: self.simulation.world().offers_disks(),
+        })
     }
 
-    fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
+    fn list(&self, cluster: &str) -> Result<(Vec<Listed>, Vec<ListedDisk>), Failure> {
         let world = self.wait(1000, FailureKind::Provider)?;
-        let own = world.machines.iter().filter(|it| it.1.cluster == cluster);
-        Ok(own
-            .map(|(key, _)| Listed {
-                key: key.clone(),
-                id: key.clone(),
-            })
-            .collect())
+        let machines = world.machines.iter().map(|(key, it)| (key, &it.cluster));
+        let own = machines.chain(&world.reserved).filter(|it| it.1 == cluster);
+        let hosts = own.map(|(key, _)| Listed {
+            key: key.clone(),
+            id: key.clone(),
+        });
+        Ok((hosts.collect(), world.list_disks(cluster)))
+    }
+
+    fn attach(&self, request: &Attach) -> Result<Device, Failure> {
+        let device = self.wait(1000, FailureKind::Provider)?.attach(request)?;
+        self.wait(20_000, FailureKind::Provider).map(|_| device)
+    }
+
+    /// It takes effect at once, as the removal of a Node does after its confirmation.
+    fn destroy_machine(&self, request: &Destroy, _: &Permit) -> Result<(), Failure> {
+        let mut world = self.world()?;
+        if world.is_unlucky(20) {
+            return Err(Failure::new(FailureKind::Provider, "bad luck"));
+        }
+        world.destroy_machine(&request.key);
+        drop(world);
+        self.wait(20_000, FailureKind::Provider).map(drop)
+    }
+
+    fn release_disk(&self, request: &ReleaseDisk, _: &Permit) -> Result<(), Failure> {
+        self.wait(1000, FailureKind::Provider)?
+            .release_disk(&request.disk);
+        self.wait(1000, FailureKind::Provider).map(drop)
+    }
+
+    fn data_disk(
+        &self,
+        desired: &Desired<'_>,
+        work: &DiskWork,
+        _: &dyn Context,
+    ) -> Result<u64, Failure> {
+        self.work_on_disk(desired.cluster, work)
     }
 
     fn start_stopped(&self, _: &Start) -> Result<SilentHosts, Failure> {
@@ -195,6 +247,15 @@ impl Backend for Simulated<'_> {
 
     fn release(&self, request: &Release, _: &Permit) -> Result<(), Failure> {
         let mut world = self.wait(1000, FailureKind::Provider)?;
+        let is_admitted = world.sites[&request.cluster]
+            .admitted
+            .contains(&request.key);
+        world.require(
+            !is_admitted,
+            "a released address is still admitted to its cluster",
+        );
+        world.reserved.remove(&request.key);
+        world.detach_from(&request.key);
         if let Some(machine) = world.machines.get(&request.key).cloned() {
             world.erase_released(&request.key);
             world.note(&format!(
@@ -256,6 +317,7 @@ impl Backend for Simulated<'_> {
     fn destroy(&self, desired: &Desired<'_>, _: &dyn Context, _: &Permit) -> Result<(), Failure> {
         let (cluster, mut world) = (desired.cluster, self.wait(MINUTE, FailureKind::Step)?);
         world.check_destroy(&self.job.key);
+        world.site(&self.job.key).admitted.clear();
         for slot in &cluster.slots {
             let key = cluster.key_of(&slot.name);
             let Some(machine) = world.machines.get_mut(&key) else {

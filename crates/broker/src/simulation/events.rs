@@ -241,6 +241,10 @@ impl World {
         };
         let machine = self.any_machine(&format!("gets {claim}"), is_used)?;
         machine.databases.push(claim.clone());
+        // Some fit into the quota, and some do not.
+        machine.shortfall = machine
+            .has_data_disk
+            .then(|| 200 << (29 + machine.databases.len()));
         let key = machine.key();
         self.acknowledge(&key, &claim);
         Some(())
@@ -346,7 +350,12 @@ impl World {
         let machine = self.machines.get_mut(key).expect("the caller has found it");
         machine.state = State::Broken;
         machine.is_listed_as_lost |= is_listed;
-        self.discard(key, |_| true, |_| true);
+        let (has_data_disk, volumes) = (machine.has_data_disk, machine.volumes.clone());
+        self.discard(
+            key,
+            |claim| !has_data_disk || volumes.contains(claim),
+            |_| true,
+        );
     }
 
     pub(super) fn recover_host(&mut self) -> Option<()> {
@@ -452,7 +461,10 @@ impl World {
         };
         self.command(&cluster.name, &command)?;
         // Nobody has advised it, and the operator has named the host.
-        self.machines.get_mut(&key)?.is_written_off |= waiver < 2;
+        let machine = self.machines.get_mut(&key)?;
+        let keeps_disk = waiver == 0 && machine.has_data_disk && machine.role != Role::Master;
+        machine.is_host_written_off |= waiver == 0;
+        machine.is_written_off |= waiver < 2 && !keeps_disk;
         Some(())
     }
 

@@ -46,6 +46,10 @@ impl World {
             {
                 report.without_volumes.push(node.clone());
             }
+            let shortfall = machine.shortfall.filter(|_| is_up && has_api);
+            report
+                .disk_shortfalls
+                .extend(shortfall.map(|it| (node.clone(), vec![it])));
             if slot.is_member() {
                 report
                     .unreachable
@@ -136,7 +140,7 @@ impl World {
         }
     }
 
-    fn drain(&self, machine: &Machine) -> Result<(), Failure> {
+    pub(super) fn drain(&self, machine: &Machine) -> Result<(), Failure> {
         match machine.role == Role::Worker && self.sites[&machine.cluster].has_budget {
             true => Err(Failure::new(
                 FailureKind::Blocked,
@@ -204,6 +208,7 @@ impl Simulated<'_> {
             }
         }
         self.step(desired)?;
+        self.world()?.site(name).admitted.clear();
         match skipped.is_empty() {
             true => Ok(()),
             false => Err(Failure::new(FailureKind::Incomplete, "workers are skipped").on(skipped)),
@@ -236,7 +241,10 @@ impl Simulated<'_> {
         for lost in Vec::from_iter(world.machines_of(name).filter(is_lost).cloned()) {
             let was_leaving = before.slot(&lost.node).is_some_and(Slot::is_departing);
             world.require(
-                lost.state == State::Broken || lost.is_written_off || was_leaving,
+                lost.has_lost_data()
+                    || lost.is_written_off
+                    || was_leaving
+                    || (lost.state == State::Broken && before.members(lost.role).count() > 2),
                 "rule 1: the objects go back in time although a master's disk exists",
             );
             let lost = world

@@ -79,7 +79,7 @@ impl World {
                 || slot.is_some_and(|it| it.state == SlotState::Releasing && it.has_unsaved_data())
         };
         self.machines_of(cluster)
-            .filter(move |it| it.role == role && !is_kept(it))
+            .filter(move |it| it.role == role && !is_kept(it) && !it.is_successor)
     }
 
     /// How many masters a cluster is replacing at once, because it has lost its quorum.
@@ -160,10 +160,10 @@ impl World {
     }
 
     /// A simulation lasts less than a day.
-    pub(super) fn check_daily_limit(&mut self, task: &Simulated<'_>, role: Role) {
-        let name = &task.job.key;
+    pub(super) fn check_daily_limit(&mut self, task: &Simulated<'_>, request: &provider::Acquire) {
+        let (name, role) = (&task.job.key, request.role);
         let peers = || self.peers(name, role);
-        if peers().count() > task.before.shape.count(role)
+        if peers().count() + usize::from(request.disk.is_some()) > task.before.shape.count(role)
             && self.lost_masters(task, role).is_none()
             && peers().all(|it| !it.is_unwanted)
             && !task.job.is_cancelled()
@@ -357,6 +357,10 @@ impl World {
         );
         let is_empty = self.machines_of(cluster).next().is_none();
         self.require(is_empty, "rule 2: a host is leaked");
+        self.require(
+            self.list_disks(cluster).is_empty(),
+            "rule 2: a disk is leaked",
+        );
         self.count("purge");
     }
 
@@ -415,11 +419,27 @@ impl World {
         // A kept host stays for a deleted cluster's undelete, or for a volume that only the operator can copy.
         let stays = |machine: &Machine| {
             let mut kept = record.kept_hosts.iter();
-            let is_left_over = machine.state != State::Broken && self.is_saved_elsewhere(machine);
+            let is_left_over = match machine.state {
+                // Only the operator can read a data disk whose machine is gone.
+                State::Broken => machine.has_data_disk,
+                _ => self.is_saved_elsewhere(machine),
+            };
             (is_left_over || record.phase == Phase::Deleted)
                 && kept.any(|it| it.node == machine.node && (it.awaits_consent || it.has_returned))
         };
         let machines = || self.machines_of(&summary.name).filter(|it| !stays(it));
+        let is_owned = |key: &String| {
+            self.machines_of(&summary.name)
+                .any(|it| record.key_named(&it.node) == *key)
+        };
+        if !self
+            .list_disks(&summary.name)
+            .iter()
+            .all(|it| is_owned(&it.key))
+            || self.reserved.values().any(|it| *it == summary.name)
+        {
+            return false;
+        }
         if record.phase != Phase::Running {
             let awaits_undelete = self.sites[&summary.name].awaits_undelete;
             return machines().next().is_none() && summary.activity.is_none() && !awaits_undelete;

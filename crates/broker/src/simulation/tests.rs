@@ -95,6 +95,76 @@ fn the_rules_hold_under_random_faults_and_the_fleet_converges() {
     assert!(seeds.is_some() || expected.iter().all(|it| counts.contains_key(it)));
 }
 
+#[test]
+fn the_rules_hold_with_data_disks() {
+    let seeds = requested_seeds();
+    let counts = run_with_disks(seeds.clone().unwrap_or(0..60)).unwrap_or_else(|it| panic!("{it}"));
+    println!("{counts:#?}");
+    for event in [
+        "worker's disk moved",
+        "master's disk moved",
+        "disk added to a running node",
+        "disk enlarged",
+        "disk deleted",
+    ] {
+        assert!(
+            seeds.is_some() || counts.contains_key(event),
+            "no seed has the event {event:?}"
+        );
+    }
+}
+
+/// Nobody follows advice or accepts a loss, and the tenant's limit would permit a restore.
+#[test]
+fn a_database_on_a_data_disk_outlives_its_hosts_and_its_master_without_a_loss() {
+    for state in [State::Off, State::Broken] {
+        let mut world = World::new();
+        world.disks_from = Some(START);
+        let mut order = Order {
+            plan_id: "small".to_owned(),
+            ..Order::default()
+        };
+        order.parameters.workers = Some(1);
+        order.parameters.max_data_loss = Some("1d".to_owned());
+        let mut cluster =
+            orders::create(&order, "k0".to_owned(), &world.plans, world.now()).unwrap();
+        cluster.settings = Some(world.settings_for_new());
+        world.sites.insert("k0".to_owned(), Site::default());
+        world.put(cluster);
+        let simulation = Simulation(Mutex::new(world));
+        simulation.run_until(START + 20 * MINUTE);
+        let worker = |world: &World| world.records["k0"].key_of("worker-2");
+        let key = worker(&simulation.world());
+        simulation
+            .world()
+            .machines
+            .get_mut(&key)
+            .unwrap()
+            .databases
+            .push("shop/db".to_owned());
+        for node in ["worker-2", "master-1", "worker-2"] {
+            let mut world = simulation.world();
+            let (worker, victim) = (worker(&world), world.records["k0"].key_of(node));
+            world.acknowledge(&worker, "shop/db");
+            world.machines.get_mut(&victim).unwrap().state = state;
+            let end = world.time + 20 * MINUTE;
+            drop(world);
+            simulation.run_until(end);
+            let world = simulation.world();
+            assert_eq!(
+                (&world.violation, world.divergence()),
+                (&None, None),
+                "{:#?}",
+                world.trace
+            );
+            assert!(!world.machines.contains_key(&victim));
+        }
+        let world = simulation.world();
+        assert_eq!(world.machines[&worker(&world)].data["shop/db"].len(), 3);
+        assert!(!world.counts.contains_key("control plane restored"));
+    }
+}
+
 /// The last version with format 1 wrote these records, and was killed in the operation that each instance is named after.
 #[test]
 fn operations_that_were_recorded_in_format_1_are_finished_without_a_loss() {

@@ -28,6 +28,9 @@ impl World {
             .or_default()
             .extend(machine.databases.clone());
         report.protected.extend(machine.databases.clone());
+        report
+            .images
+            .insert(node.clone(), machine.databases.clone());
         if !self.is_up(machine) && self.target(machine).is_some() {
             let groups = self.portable(machine).into_iter().map(|claim| vec![claim]);
             report.separable.insert(node.clone(), groups.collect());
@@ -227,14 +230,14 @@ impl World {
                         .loss_limit
                         .is_some_and(|limit| limit > 0 && lost <= limit);
                 let newer = std::mem::replace(&mut writes, point.writes.clone());
-                if !machine.is_listed_as_lost {
+                if !machine.is_listed_as_lost || machine.has_data_disk {
                     source.superseded.push((claim.clone(), newer));
                     (source.rolled_back, source.has_returned) = (Some(self.time), false);
                 }
                 source.given_up.extend(is_accepted.then(|| claim.clone()));
                 self.count("rollback");
                 self.require(
-                    is_accepted || machine.state == State::Broken,
+                    is_accepted || machine.has_lost_data(),
                     "rule 1: a volume goes back in time although its disk exists",
                 );
             }
@@ -263,10 +266,7 @@ impl World {
 
     /// A disk with data that was rolled back stays for its time, or until its backup if it has returned, unless two newer ones do.
     pub(super) fn check_release_of_data(&mut self, machine: &Machine) {
-        let Some(since) = machine
-            .rolled_back
-            .filter(|_| machine.state != State::Broken)
-        else {
+        let Some(since) = machine.rolled_back.filter(|_| !machine.has_lost_data()) else {
             return;
         };
         let newer = self

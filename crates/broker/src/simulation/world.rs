@@ -8,6 +8,7 @@ use config::broker::{BrokerConfig, PlansFile, Template};
 use config::cluster::Version;
 use config::roles::Role;
 
+use super::disks::SimulatedDisk;
 use super::ledger::Writes;
 use crate::decisions::rollout::{self, Step};
 use crate::model::clock::Millis;
@@ -41,6 +42,12 @@ pub(super) struct World {
     pub(super) faults: Faults,
     /// By the provider's key.
     pub(super) machines: BTreeMap<String, Machine>,
+    /// From when the provider offers data disks.
+    pub(super) disks_from: Option<Millis>,
+    /// By the provider's key.
+    pub(super) disks: BTreeMap<String, SimulatedDisk>,
+    /// The keys of destroyed machines that still have their addresses, each with its cluster.
+    pub(super) reserved: BTreeMap<String, String>,
     /// By the cluster's name, as are the records.
     pub(super) sites: BTreeMap<String, Site>,
 
@@ -74,6 +81,16 @@ pub(super) struct Faults {
 pub(super) struct Machine {
     pub(super) cluster: String,
     pub(super) node: String,
+    /// The name in its key.
+    pub(super) name: String,
+    /// Whether its databases and its etcd data are on a data disk, and outlive it.
+    pub(super) has_data_disk: bool,
+    /// Whether it is to take a node's data disk over.
+    pub(super) is_successor: bool,
+    /// The room that its data disk lacks for a claim.
+    pub(super) shortfall: Option<u64>,
+    /// Whether the operator has said that it is gone, with what is not on its data disk.
+    pub(super) is_host_written_off: bool,
     pub(super) role: Role,
     pub(super) rack: u64,
     pub(super) state: State,
@@ -119,7 +136,7 @@ pub(super) enum State {
     /// It fails a preflight check.
     Unfit,
     Off,
-    /// Off for good, and its disk is destroyed.
+    /// Off for good, and its own disk is destroyed.
     Broken,
 }
 
@@ -157,6 +174,8 @@ pub(super) struct Site {
     pub(super) spares: usize,
     /// Applies that the running task has tried.
     pub(super) applies: usize,
+    /// The keys of the destroyed machines whose addresses its node guards admit.
+    pub(super) admitted: BTreeSet<String>,
 }
 
 /// A backup of one database.
@@ -182,6 +201,11 @@ impl Machine {
         Self {
             cluster: cluster.to_owned(),
             node: node.to_owned(),
+            name: node.to_owned(),
+            has_data_disk: false,
+            is_successor: false,
+            shortfall: None,
+            is_host_written_off: false,
             role,
             rack,
             state,
@@ -205,7 +229,7 @@ impl Machine {
 
     /// The provider's key for it.
     pub(super) fn key(&self) -> String {
-        format!("{}-{}", self.cluster, self.node)
+        format!("{}-{}", self.cluster, self.name)
     }
 }
 
@@ -222,6 +246,9 @@ impl World {
             skew: 0,
             faults: Faults::default(),
             machines: BTreeMap::new(),
+            disks_from: None,
+            disks: BTreeMap::new(),
+            reserved: BTreeMap::new(),
             sites: BTreeMap::new(),
             policy: policy(config.into(), &plans).into(),
             plans,
@@ -341,6 +368,7 @@ impl World {
 
     /// Stores a record, and cancels the jobs that the view would cancel.
     pub(super) fn put(&mut self, cluster: Cluster) {
+        self.follow_handovers(&cluster);
         self.records.insert(cluster.name.clone(), Arc::new(cluster));
         self.cancel_superseded();
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::driver::in_file;
 use crate::model::clock::Millis;
-use crate::model::record::{Cluster, Drift, Phase, Settings, Shape, Slot, Stage, Volumes};
+use crate::model::record::{Cluster, Disk, Drift, Phase, Settings, Shape, Slot, Stage, Volumes};
 use crate::storage::key::Key;
 use crate::storage::sealed_order::{self, OpenedOrder};
 
@@ -64,6 +64,8 @@ pub(crate) fn order_of(cluster: &Cluster, shape: &Shape, release: &Release) -> C
     let joined = |slot: &Slot| Slot {
         host: slot.host.clone(),
         stage: Stage::Joined,
+        disk: slot.disk.clone().map(Disk::at_rest),
+        machine: slot.machine.clone(),
         ..Slot::new(slot.name.clone(), slot.role, slot.initial_size)
     };
     let mut operation = cluster.operation.clone();
@@ -83,6 +85,7 @@ pub(crate) fn order_of(cluster: &Cluster, shape: &Shape, release: &Release) -> C
         target_release: None,
         settings: None,
         kept_hosts: Vec::new(),
+        disks: Default::default(),
         losses: Vec::new(),
         history: Vec::new(),
         progress: None,

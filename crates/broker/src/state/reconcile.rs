@@ -7,10 +7,14 @@ use std::collections::BTreeMap;
 use config::plans::Plan;
 use config::roles::Role;
 
+use crate::decisions::disks::note_unowned;
+use crate::hosts::provider::{Listed, ListedDisk};
 use crate::model::clock::Millis;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::Host;
-use crate::model::record::{Backup, Cluster, Drift, Phase, Slot, SlotState, Stage};
+use crate::model::record::{
+    Backup, Cluster, Device, Disk, DiskStage, Drift, Phase, Slot, SlotState, Stage,
+};
 
 /// Node numbers that are skipped. Hosts may have come and gone since the copy, and a provider's key is never used twice.
 const NUMBER_GAP: u32 = 100;
@@ -19,6 +23,10 @@ const NUMBER_GAP: u32 = 100;
 pub(super) struct Found {
     /// The provider's hosts, by node name.
     pub(super) hosts: BTreeMap<String, Host>,
+    /// The names in those hosts' keys, by node name.
+    pub(super) machines: BTreeMap<String, String>,
+    /// The provider's data disks.
+    pub(super) disks: Vec<ListedDisk>,
     /// Its backup files, newest first.
     pub(super) backups: Vec<Backup>,
 }
@@ -26,7 +34,13 @@ pub(super) struct Found {
 /// Returns the changes, for the operator. A deleted cluster's backups are kept at least until `purge_at`.
 pub(super) fn reconcile(cluster: &mut Cluster, found: &Found, purge_at: Millis) -> Vec<String> {
     let mut notes = Vec::new();
+    let known = BTreeMap::from_iter(
+        cluster
+            .data_disks()
+            .map(|it| (it.0.to_owned(), it.1.clone())),
+    );
     let has_adopted = hosts(cluster, &found.hosts, &mut notes);
+    disks(cluster, &known, found, &mut notes);
     backups(cluster, &found.backups, &mut notes);
 
     let has_hosts = cluster.slots.iter().any(|it| it.state == SlotState::Active);
@@ -77,6 +91,83 @@ pub(super) fn role_of(cluster: &Cluster, node: &str) -> Role {
         Plan::Clustered if node.starts_with("master") => Role::Master,
         Plan::Clustered => Role::Worker,
     }
+}
+
+/// The listed hosts with their nodes' names. A host that has a data disk is that disk's node, and its predecessors are left out.
+pub(super) fn by_node(
+    cluster: &Cluster,
+    hosts: Vec<Listed>,
+    disks: &[ListedDisk],
+) -> Vec<(String, Listed)> {
+    let name = |key: &str| key[cluster.key_named("").len()..].to_owned();
+    let holder = |node: &str| {
+        let disk = disks.iter().find(|it| name(&it.key) == node);
+        let attached = disk.and_then(|it| it.host.clone());
+        attached.unwrap_or_else(|| cluster.key_of(node))
+    };
+    let of_disks = disks.iter().map(|it| name(&it.key));
+    let slots = cluster.slots.iter().map(|it| it.name.clone());
+    let kept = cluster.kept_hosts.iter().map(|it| it.node.clone());
+    let nodes = Vec::from_iter(of_disks.chain(slots).chain(kept));
+    let disks = cluster.data_disks().map(|it| it.1);
+    let others = Vec::from_iter(disks.flat_map(Disk::other_machines));
+    let with_node = |host: Listed| match nodes.iter().find(|node| holder(node) == host.key) {
+        Some(node) => Some((node.clone(), host)),
+        None => {
+            let own = name(&host.key);
+            (!nodes.contains(&own) && !others.contains(&&own)).then_some((own, host))
+        }
+    };
+    hosts.into_iter().filter_map(with_node).collect()
+}
+
+/// Whether a node's data disk exists, and no host has it.
+pub(super) fn is_between_hosts(cluster: &Cluster, node: &str, disks: &[ListedDisk]) -> bool {
+    let key = cluster.key_named(node);
+    disks.iter().any(|it| it.key == key && it.host.is_none())
+}
+
+/// Gives each node the disk that exists for it. One that is newer than the record may have data, so it is never formatted.
+fn disks(
+    cluster: &mut Cluster,
+    known: &BTreeMap<String, Disk>,
+    found: &Found,
+    notes: &mut Vec<String>,
+) {
+    let prefix = cluster.key_named("");
+    for slot in &mut cluster.slots {
+        let machine = found.machines.get(&slot.name);
+        slot.machine = machine.filter(|it| **it != slot.name).cloned();
+        let key = format!("{prefix}{}", slot.name);
+        let listed = found.disks.iter().filter(|it| it.key == key);
+        slot.disk = listed.max_by_key(|it| it.host.is_some()).map(|listed| {
+            let is_same = |disk: &&Disk| disk.device.as_ref().is_some_and(|it| it.id == listed.id);
+            let known = known.get(&slot.name).filter(is_same).cloned();
+            let disk = known.map_or_else(Disk::new, Disk::at_rest);
+            Disk {
+                stage: disk.stage.max(DiskStage::Formatted),
+                ordered_bytes: listed.bytes,
+                // The next `attach` gives the serial number.
+                device: disk.device.clone().or_else(|| {
+                    let (id, serial) = (listed.id.clone(), String::new());
+                    Some(Device { id, serial })
+                }),
+                ..disk
+            }
+        });
+    }
+    let numbers = found
+        .machines
+        .values()
+        .filter_map(|it| it.rsplit('-').next()?.parse().ok());
+    let highest: u32 = numbers.max().unwrap_or(0);
+    cluster.slots_created = cluster
+        .slots_created
+        .max(highest.saturating_add(NUMBER_GAP));
+    cluster.disks.spent.clear();
+    note_unowned(cluster, &found.disks);
+    let unowned = cluster.disks.unowned.iter();
+    notes.extend(unowned.map(|id| format!("leave the data disk {id} alone, which no node has")));
 }
 
 /// Returns whether it has adopted one.
@@ -199,6 +290,8 @@ mod tests {
                 existing.map(|(node, it)| ((*node).to_owned(), Host::at([192, 0, 2, it].into())));
             let found = Found {
                 hosts: hosts.collect(),
+                machines: BTreeMap::new(),
+                disks: Vec::new(),
                 backups: Vec::new(),
             };
             reconcile(&mut cluster, &found, MONDAY);

@@ -12,7 +12,7 @@ use store::{Embedded, Range, Store};
 
 use super::adoption::{self, AdoptionReport, PresentedOrder};
 use super::audit::{Marker, Mismatch, RESTORING, STAMP, Stamp};
-use super::reconcile::{Found, reconcile, role_of};
+use super::reconcile::{Found, by_node, is_between_hosts, reconcile, role_of};
 use super::{Dump, directory, storage};
 use crate::hosts::pool::{Pool, PoolError};
 use crate::hosts::provider::Provider;
@@ -394,11 +394,15 @@ impl<'a> Recovery<'a> {
 
     fn find(&self, cluster: &Cluster) -> Result<Found> {
         let (provider, mut hosts) = (Provider(&self.config.provider), BTreeMap::new());
-        for listed in provider.list(&cluster.name)? {
-            let node = listed.key[cluster.key_of("").len()..].to_owned();
+        let (listed, disks) = provider.list_with_disks(&cluster.name)?;
+        let (mut machines, prefix) = (BTreeMap::new(), cluster.key_named("").len());
+        for (node, listed) in by_node(cluster, listed, &disks) {
+            machines.insert(node.clone(), listed.key[prefix..].to_owned());
             let slot = cluster.slots.iter().find(|it| it.name == node);
             let host = match slot.and_then(|it| it.host.clone()) {
                 Some(host) if host.id == listed.id => host,
+                // Its machine is destroyed, and the provider would create another.
+                Some(host) if is_between_hosts(cluster, &node, &disks) => host,
                 _ => provider.describe(&cluster.name, &cluster.tenant, role_of(cluster, &node), &listed.key).with_context(|| format!(
                     "the provider lists the host {}, but does not return it (if it was never finished, release it with the provider, and try again)",
                     listed.key
@@ -409,7 +413,12 @@ impl<'a> Recovery<'a> {
         let path = self.config.backups.directory.join(&cluster.name);
         let backups = directory::backups(&path, &cluster.release);
         let backups = backups.with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(Found { hosts, backups })
+        Ok(Found {
+            hosts,
+            machines,
+            disks,
+            backups,
+        })
     }
 
     async fn replace(&self, before: &Cluster, cluster: &Cluster) -> Result<()> {

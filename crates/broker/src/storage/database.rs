@@ -13,8 +13,11 @@ use crate::model::rejection::Rejection;
 const MIGRATIONS: Migrations = Migrations(&[
     Migration::Adds("the space, the shared settings, and each backup's keys and size"),
     Migration::Adds("restore points, kept hosts and credentials"),
+    Migration::Adds("data disks"),
 ]);
 const FORMAT: u32 = MIGRATIONS.newest();
+/// The format of every record but that of a cluster with data disks, so that a platform without them can be rolled back.
+const FORMAT_WITHOUT_DISKS: u32 = 3;
 
 /// The keys. Account and cluster names hold no slash, so the text after them needs no escaping.
 pub(crate) mod keys {
@@ -115,10 +118,19 @@ struct Envelope<T> {
 }
 
 pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
-    let envelope = Envelope {
-        format: FORMAT,
-        record,
-    };
+    encode_as(FORMAT_WITHOUT_DISKS, record)
+}
+
+/// An older broker would take the host that has a node's disk for a leftover, and release it.
+pub(super) fn encode_cluster(cluster: &Cluster) -> Vec<u8> {
+    match cluster.has_disks() {
+        true => encode_as(FORMAT, cluster),
+        false => encode(cluster),
+    }
+}
+
+fn encode_as(format: u32, record: &impl Serialize) -> Vec<u8> {
+    let envelope = Envelope { format, record };
     serde_json::to_vec(&envelope).expect("records have text keys and UTF-8 paths")
 }
 
@@ -245,7 +257,11 @@ impl<'a, S: TransactionalStore> Transaction<'a, S> {
                 None => self.delete(key),
             }
         }
-        self.put(keys::cluster(&cluster.name), cluster, None);
+        self.changes.puts.push(Put {
+            key: keys::cluster(&cluster.name),
+            value: encode_cluster(cluster).into(),
+            lease: None,
+        });
     }
 
     /// Gives a cluster the instance ID `ID.NAME`, so that another cluster can overwrite the key of its ID. Returns `false`, and
@@ -318,10 +334,10 @@ mod tests {
             decode::<usize>(&entry(r#"{"format":1,"record":3}"#)).unwrap(),
             3
         );
-        let newer = decode::<usize>(&entry(r#"{"format":4,"record":3}"#));
+        let newer = decode::<usize>(&entry(r#"{"format":5,"record":3}"#));
         assert!(matches!(
             newer,
-            Err(DatabaseError::Format { format: 4, .. })
+            Err(DatabaseError::Format { format: 5, .. })
         ));
     }
 }

@@ -55,7 +55,7 @@ pub(crate) fn seal(key: &Key, cluster: &Cluster, secrets_serial: u64, now: Milli
     let newest = key.active_secrets().next().expect("a key file has a key");
     let time = now.to_string();
     let mut envelope: Value =
-        serde_json::from_slice(&database::encode(cluster)).expect("a record is JSON");
+        serde_json::from_slice(&database::encode_cluster(cluster)).expect("a record is JSON");
     envelope[SECRETS_SERIAL] = secrets_serial.into();
     let mut data = envelope.to_string().into_bytes();
     let nonce = derive_nonce(newest, &time, &data);

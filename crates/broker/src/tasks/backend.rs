@@ -7,9 +7,13 @@ use config::broker::{Release, Template, Window};
 
 use crate::decisions::gate::Permit;
 use crate::driver::{
-    BackupRepair, BackupReport, BackupRules, Context, Report, SupersededBackup, VolumeChange,
+    BackupRepair, BackupReport, BackupRules, Context, DiskWork, Report, SupersededBackup,
+    VolumeChange,
 };
-use crate::hosts::provider::{self, Acquire, Host, Listed, Resize, SilentHosts, Start};
+use crate::hosts::provider::{
+    self, Acquire, Attach, Destroy, Device, Host, Listed, ListedDisk, Offer, ReleaseDisk, Resize,
+    SilentHosts, Start,
+};
 use crate::model::failure::Failure;
 use crate::model::record::{Cluster, Rollout, Shape, Subject};
 use crate::model::situation::Situation;
@@ -40,13 +44,23 @@ pub(crate) trait Backend: Sync {
     fn acquire(&self, request: &Acquire) -> Result<Host, Failure>;
     /// Waits for hosts that were created with the broker's user data, by node name. A failure names those that are not ready.
     fn await_first_boot(&self, hosts: &[(&str, &Host)]) -> Result<(), Failure>;
-    fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure>;
-    fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure>;
+    /// What the provider can supply, as far as the cluster's release can use it.
+    fn offer(&self, cluster: &Cluster) -> Result<Offer, Failure>;
+    fn list(&self, cluster: &str) -> Result<(Vec<Listed>, Vec<ListedDisk>), Failure>;
     /// Powers on those of the hosts that are stopped.
     fn start_stopped(&self, request: &Start) -> Result<SilentHosts, Failure>;
     fn resize(&self, request: &Resize) -> Result<(), Failure>;
     fn release(&self, request: &provider::Release, permit: &Permit) -> Result<(), Failure>;
+    fn attach(&self, request: &Attach) -> Result<Device, Failure>;
+    fn destroy_machine(&self, request: &Destroy, permit: &Permit) -> Result<(), Failure>;
+    fn release_disk(&self, request: &ReleaseDisk, permit: &Permit) -> Result<(), Failure>;
 
+    fn data_disk(
+        &self,
+        desired: &Desired<'_>,
+        work: &DiskWork,
+        context: &dyn Context,
+    ) -> Result<u64, Failure>;
     fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure>;
     fn maintain(
         &self,

@@ -1,7 +1,9 @@
 //! One attempt at work that the broker starts by itself.
 
 use super::session::Session;
-use super::{attempt, backup, converge, hosts, order, patches, replace, rollout, superseded};
+use super::{
+    attempt, backup, converge, disks, hosts, order, patches, replace, rollout, superseded,
+};
 use crate::model::clock::Millis;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Attempt, Chore, Cluster, Drift, Phase, Subject, Upgrade};
@@ -23,9 +25,12 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
         }
         Chore::Maintain => rollout::run(session, chore, Subject::Hosts),
         Chore::Repair => converge::reconcile(session, "Repairing the cluster"),
-        Chore::Check => session
-            .check()
-            .and_then(|report| hosts::ask_about_silent(session, &report)),
+        Chore::Check => {
+            let before = session.cluster().health.unwrap_or_default();
+            let report = session.check()?;
+            hosts::ask_about_silent(session, &report, &before.unreachable)?;
+            disks::serve_claims(session, &report)
+        }
         Chore::Backup => {
             backup::take(session, "Taking a backup").and_then(|_| superseded::back_up(session))
         }

@@ -4,12 +4,12 @@ use config::broker::Release;
 use config::roles::Role;
 
 use super::session::{Call, Session};
-use super::{Desired, hosts};
+use super::{Desired, disks, hosts, retrofit};
 use crate::decisions::control_plane::{self, Recovery};
 use crate::decisions::limits::{self, Breaker};
-use crate::decisions::rollout;
 use crate::decisions::schedule::{self, Task};
 use crate::decisions::slots::{self, Review};
+use crate::decisions::{handover, rollout};
 use crate::driver::{self, Report};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Chore, Cluster, Drift, Phase, Shape, SlotState, Stage, UpgradeState};
@@ -165,7 +165,8 @@ fn apply(
         }
         cluster
     };
-    let booted = hosts::await_first_boot(session, &as_approved(session.cluster()));
+    let booted = hosts::await_first_boot(session, &as_approved(session.cluster()))
+        .and_then(|()| disks::prepare_new(session, &as_approved(session.cluster())));
     let cluster = as_approved(session.progress(title)?);
     let call = Call {
         session,
@@ -227,7 +228,10 @@ fn settle(
     for index in 0..cluster.slots.len() {
         match &mut cluster.slots[index] {
             slot if skipped.contains(&slot.name) => {}
-            slot if installed.contains(&slot.name) => slot.stage = Stage::Joined,
+            slot if installed.contains(&slot.name) => {
+                slot.stage = Stage::Joined;
+                handover::forget_predecessors(cluster, index, at.now);
+            }
             slot if slot.is_departing() => {
                 slots::take_out(cluster, &session.shape, index, SlotState::Releasing, at)
             }
@@ -293,5 +297,6 @@ pub(super) fn upgrade(session: &Session<'_>, to: &Release) -> Result<(), Failure
             &format!("Upgrading to Kubernetes {}", it.kubernetes),
             None,
         )
-    })
+    })?;
+    retrofit::run(session)
 }

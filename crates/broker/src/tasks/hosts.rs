@@ -2,18 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use config::roles::Role;
 
 use super::session::Session;
 use crate::decisions::gate::{self, Asset, Refusal};
 use crate::decisions::schedule::Task;
-use crate::decisions::{limits, slots, zones};
+use crate::decisions::{disks, limits, slots, zones};
 use crate::driver::{self, Report};
-use crate::hosts::provider::{Acquire, Condition, Listed, Release, SilentHosts, Start};
+use crate::hosts::provider::{Acquire, Condition, Listed, Offer, Release, SilentHosts, Start};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, DiskLoss, KeptHost, Slot, SlotState, Stage};
+use crate::model::record::{
+    Cluster, Disk, DiskLoss, DiskStage, Host, KeptHost, Slot, SlotState, SpentDisk, Stage,
+};
+
+/// How long a machine that was powered on may take until its node is back.
+const BOOT_TIME: Duration = Duration::from_mins(2);
 
 /// Acquires a host for every active slot that has none. Hosts that have left are released first, so they cannot pile up.
 pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
@@ -27,7 +33,10 @@ pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
         release(session)?;
     }
     let cluster = session.progress("Acquiring hosts")?;
-    let available = session.backend.zones(&cluster.name)?;
+    let Offer {
+        zones: available,
+        has_disks,
+    } = session.backend.offer(&cluster)?;
     let mut wanted = Vec::new();
     for role in Role::ALL {
         let slots = Vec::from_iter(missing.iter().filter(|slot| slot.role == role));
@@ -49,23 +58,24 @@ pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
             if session.job.task == Task::Order && lacks_capacity.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            fill_slot(session, &cluster, slot, zones).inspect_err(|failure| {
+            fill_slot(session, &cluster, slot, zones, has_disks).inspect_err(|failure| {
                 lacks_capacity.fetch_or(failure.kind == FailureKind::NoCapacity, Ordering::Relaxed);
             })
         })
     })
 }
 
-fn fill_slot(
+/// The request for a slot's host.
+pub(super) fn request_for(
     session: &Session<'_>,
     cluster: &Cluster,
     slot: &Slot,
     zones: &[String],
-) -> Result<(), Failure> {
+) -> Acquire {
     let role = slot.role;
     let tenant_limit = limits::tenant_hosts(cluster, &session.shape, role, &session.at());
     let hosts = cluster.slots.iter().filter_map(|it| it.host.as_ref());
-    let host = session.backend.acquire(&Acquire {
+    Acquire {
         cluster: cluster.name.clone(),
         key: cluster.key_of(&slot.name),
         tenant: cluster.tenant.clone(),
@@ -75,8 +85,23 @@ fn fill_slot(
         tenant_limit: Some(tenant_limit),
         zones: zones.to_vec(),
         reserved_addresses: Vec::from_iter(hosts.map(|host| host.address)),
+        disk: None,
         cloud_config: None,
-    });
+    }
+}
+
+/// A host is recorded only with its data disk, so that a provider without one holds up no apply.
+fn fill_slot(
+    session: &Session<'_>,
+    cluster: &Cluster,
+    slot: &Slot,
+    zones: &[String],
+    has_disks: bool,
+) -> Result<(), Failure> {
+    let role = slot.role;
+    let host = session
+        .backend
+        .acquire(&request_for(session, cluster, slot, zones));
     let host = host.map_err(|failure| match failure.kind {
         // The tenant has asked for nothing, and only the operator can help.
         FailureKind::Rejected if session.job.task != Task::Order => Failure::new(
@@ -85,6 +110,17 @@ fn fill_slot(
         ),
         _ => failure,
     })?;
+    if slot.disk.is_some() || (has_disks && disks::is_wanted(role, &session.shape)) {
+        let mut with_host = session.update(|cluster| {
+            if let Some(slot) = cluster.slot_mut(&slot.name) {
+                slot.disk.get_or_insert_with(Disk::new);
+            }
+        })?;
+        if let Some(slot) = with_host.slot_mut(&slot.name) {
+            slot.host = Some(host.clone());
+        }
+        super::disks::attach(session, &with_host, &slot.name)?;
+    }
     let now = session.at().now;
     let recorded = session.update(|cluster| {
         let is_new = cluster
@@ -113,7 +149,13 @@ pub(super) fn await_first_boot(session: &Session<'_>, cluster: &Cluster) -> Resu
 
 /// Asks the provider about the members that a check could not reach. It powers on those that are off, as a cloud leaves them after a
 /// hypervisor's reboot, and reports those whose disks are gone.
-pub(super) fn ask_about_silent(session: &Session<'_>, report: &Report) -> Result<(), Failure> {
+///
+/// `was_silent` has those that the check before could not reach.
+pub(super) fn ask_about_silent(
+    session: &Session<'_>,
+    report: &Report,
+    was_silent: &[String],
+) -> Result<(), Failure> {
     let cluster = session.cluster();
     let is_machine = |slot: &Slot| slot.host.as_ref().is_some_and(|host| host.cloud_init);
     // A check that could not run names no host.
@@ -141,10 +183,22 @@ pub(super) fn ask_about_silent(session: &Session<'_>, report: &Report) -> Result
     };
     if !started.is_empty() {
         tracing::info!(cluster = cluster.name, keys = ?started, "started stopped hosts");
+        // They get the time until the next check to boot, unless they have had it.
+        let is_new = |slot: &&Slot| slot.disk.is_some() && !was_silent.contains(&slot.name);
+        let mut booting = silent.iter().filter(|it| is_new(it));
+        if booting.any(|slot| started.contains(&cluster.key_of(&slot.name))) {
+            let due = clock::after(session.at().now, BOOT_TIME);
+            session.update(|cluster| {
+                cluster.check_at = due;
+                if let Some(health) = &mut cluster.health {
+                    health.needs_replacement = false;
+                }
+            })?;
+        }
     }
     for slot in silent.iter().filter(|slot| {
         slot.stage != Stage::Unused
-            && slot.disk_loss != Some(DiskLoss::Provider)
+            && slot.host_loss() != Some(DiskLoss::Provider)
             && report.unreachable.contains(&slot.name)
             && lost.contains(&cluster.key_of(&slot.name))
     }) {
@@ -154,21 +208,20 @@ pub(super) fn ask_about_silent(session: &Session<'_>, report: &Report) -> Result
             "the provider reports a host's disk as lost"
         );
         session.update(|cluster| {
-            if let Some(slot) = cluster.slot_mut(&slot.name) {
-                slot.disk_loss = Some(DiskLoss::Provider);
-            }
+            disks::report_host_loss(cluster, &slot.name, DiskLoss::Provider);
             cluster.check_at = 0;
         })?;
     }
     Ok(())
 }
 
-/// Releases the hosts of releasing slots, and any that an interrupted `acquire` has left behind.
+/// Releases the hosts of releasing slots, and any that an interrupted `acquire` has left behind. Then it deletes their disks.
 pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
     let at = session.at();
     let cluster = session.update(|it| slots::keep_for_data(it, at.now))?;
     let is_released = |slot: &&Slot| slot.state == SlotState::Releasing;
-    let mut listed = BTreeSet::from_iter(session.backend.list(&cluster.name)?);
+    let (listed, listed_disks) = session.backend.list(&cluster.name)?;
+    let mut listed = BTreeSet::from_iter(listed);
     // A cloud's listing may lag behind.
     listed.extend(cluster.slots.iter().filter(is_released).filter_map(|slot| {
         Some(Listed {
@@ -207,28 +260,39 @@ pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
             .sweep_at
             .filter(|it| clock::plausible(*it, timeout, at.now) > at.now);
         // The `acquire` of a killed broker may still be running, and create its host after this listing.
-        if cluster
-            .slots
-            .iter()
-            .filter(is_released)
-            .any(|it| it.host.is_none())
-        {
+        if cluster.slots.iter().filter(is_released).any(is_unfinished) {
             cluster.sweep_at = Some(clock::after(at.now, timeout));
         }
-        cluster.slots.retain(|it| it.state != SlotState::Releasing);
-        let is_kept = |it: &KeptHost| {
-            unwanted
-                .iter()
-                .all(|(released, _)| released.key != cluster.key_of(&it.node))
+        let is_gone = |it: &&KeptHost| {
+            let key = cluster.key_of(&it.node);
+            unwanted.iter().any(|(released, _)| released.key == key)
         };
-        cluster.kept_hosts = cluster
-            .kept_hosts
-            .iter()
-            .filter(|it| is_kept(it))
-            .cloned()
-            .collect();
+        let gone = Vec::from_iter(cluster.kept_hosts.iter().filter(is_gone).cloned());
+        cluster.kept_hosts.retain(|it| !gone.contains(it));
+        let left = cluster.slots.extract_if(.., |it| is_released(&&*it));
+        let left = left.map(|it| (it.name, it.host, it.disk));
+        let gone = gone.into_iter().map(|it| (it.node, Some(it.host), it.disk));
+        let spent = left.chain(gone).filter_map(spent_disk);
+        cluster.disks.spent.extend(spent);
+        disks::note_unowned(cluster, &listed_disks);
     });
-    recorded.map(drop)
+    recorded?;
+    super::disks::release(session)
+}
+
+/// Whether a provider's call for a slot may have been interrupted.
+fn is_unfinished(slot: &Slot) -> bool {
+    slot.host.is_none()
+        || slot.disk.as_ref().is_some_and(|it| it.device.is_none())
+        || slot.successor().is_some_and(|it| it.host.is_none())
+}
+
+fn spent_disk((node, host, disk): (String, Option<Host>, Option<Disk>)) -> Option<SpentDisk> {
+    Some(SpentDisk {
+        id: disk?.device.map(|it| it.id),
+        node,
+        location: host.and_then(|it| it.location),
+    })
 }
 
 fn request(cluster: &Cluster, Listed { key, id }: Listed) -> Release {
@@ -236,7 +300,14 @@ fn request(cluster: &Cluster, Listed { key, id }: Listed) -> Release {
         .slots
         .iter()
         .find(|it| cluster.key_of(&it.name) == key);
-    let unused = slot.filter(|it| it.stage == Stage::Unused);
+    // The mount of a data disk stays installed.
+    let has_mount = |slot: &Slot| {
+        slot.disk
+            .as_ref()
+            .is_some_and(|it| it.stage > DiskStage::Blank)
+    };
+    let unused =
+        slot.filter(|it| it.stage == Stage::Unused && (it.unfit.is_some() || !has_mount(it)));
     let kept = cluster
         .kept_hosts
         .iter()

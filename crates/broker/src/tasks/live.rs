@@ -14,12 +14,13 @@ use super::{Backend, Desired};
 use crate::decisions::gate::Permit;
 use crate::decisions::volumes;
 use crate::driver::{
-    self, BackupRepair, BackupReport, BackupRules, Context, Report, SupersededBackup, Target,
-    VolumeChange,
+    self, BackupRepair, BackupReport, BackupRules, Context, DiskWork, Report, SupersededBackup,
+    Target, VolumeChange,
 };
 use crate::hosts::first_boot::LOGIN_USER;
 use crate::hosts::provider::{
-    Acquire, Host, Listed, Provider, Release, Resize, SilentHosts, Start,
+    Acquire, Attach, Destroy, Device, Host, Listed, ListedDisk, Offer, Provider, Release,
+    ReleaseDisk, Resize, SilentHosts, Start,
 };
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
@@ -139,12 +140,15 @@ impl Backend for Claim<'_> {
         Err(failure.on(failures.iter().map(|(node, _)| (*node).to_owned())))
     }
 
-    fn zones(&self, cluster: &str) -> Result<Vec<String>, Failure> {
-        self.provider().zones(cluster)
+    fn offer(&self, cluster: &Cluster) -> Result<Offer, Failure> {
+        let mut offer = self.provider().offer(&cluster.name)?;
+        let features = self.broker.features(&cluster.release);
+        offer.has_disks &= features.is_some_and(|it| it.uses_data_disks);
+        Ok(offer)
     }
 
-    fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
-        self.provider().list(cluster)
+    fn list(&self, cluster: &str) -> Result<(Vec<Listed>, Vec<ListedDisk>), Failure> {
+        self.provider().list_with_disks(cluster)
     }
 
     fn start_stopped(&self, request: &Start) -> Result<SilentHosts, Failure> {
@@ -157,6 +161,29 @@ impl Backend for Claim<'_> {
 
     fn release(&self, request: &Release, _: &Permit) -> Result<(), Failure> {
         self.provider().release(request)
+    }
+
+    fn attach(&self, request: &Attach) -> Result<Device, Failure> {
+        self.provider().attach(request)
+    }
+
+    fn destroy_machine(&self, request: &Destroy, _: &Permit) -> Result<(), Failure> {
+        self.provider().destroy(request)
+    }
+
+    fn release_disk(&self, request: &ReleaseDisk, _: &Permit) -> Result<(), Failure> {
+        self.provider().release_disk(request)
+    }
+
+    fn data_disk(
+        &self,
+        desired: &Desired<'_>,
+        work: &DiskWork,
+        context: &dyn Context,
+    ) -> Result<u64, Failure> {
+        self.broker
+            .driver
+            .data_disk(&self.target(desired), work, context)
     }
 
     fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {

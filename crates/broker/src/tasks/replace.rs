@@ -1,7 +1,7 @@
-//! One step of a replacement: repair, acquire a spare and join it, or remove the host that is no longer needed.
+//! One step of a replacement: move a data disk, repair, acquire a spare and join it, or remove the host that is no longer needed.
 
 use super::session::Session;
-use super::{converge, rescue};
+use super::{converge, handover, rescue};
 use crate::decisions::{control_plane, limits};
 use crate::driver::Report;
 use crate::model::failure::{Failure, FailureKind};
@@ -10,6 +10,23 @@ const OUTAGE: &str = "hosts of several clusters failed together, so they are not
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let report = session.check()?;
+    // A handover that fails must not hold up the replacement of other hosts.
+    match handover::run(session, &report) {
+        Ok(false) => replace(session, report),
+        // The next check finds what is left.
+        Ok(true) => session.update(|it| it.check_at = 0).map(drop),
+        Err(failure) if failure.is_interruption() => Err(failure),
+        Err(failure) => {
+            let others = session.check().and_then(|report| replace(session, report));
+            match others {
+                Err(other) if other.is_interruption() => Err(other),
+                _ => Err(failure),
+            }
+        }
+    }
+}
+
+fn replace(session: &Session<'_>, report: Report) -> Result<(), Failure> {
     let cluster = session.cluster();
     if cluster.is_restoring_control_plane()
         || control_plane::recovery(&cluster, &session.at()).is_some()

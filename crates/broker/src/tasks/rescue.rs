@@ -51,6 +51,10 @@ impl Context for RescueCall<'_> {
         self.0.resize(node)
     }
 
+    fn enlarge_disk(&self, node: &str, bytes: u64) -> Result<(), Failure> {
+        self.0.enlarge_disk(node, bytes)
+    }
+
     fn cancelled(&self) -> &Arc<AtomicBool> {
         self.0.cancelled()
     }

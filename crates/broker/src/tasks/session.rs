@@ -7,6 +7,7 @@ use config::broker::Release;
 
 use super::{Backend, Desired, attempt, cancelled};
 use crate::decisions::control_plane::Recovery;
+use crate::decisions::disks::Growth;
 use crate::decisions::gate::{self, Asset, Refusal};
 use crate::decisions::health;
 use crate::decisions::schedule::Lane;
@@ -235,6 +236,10 @@ impl Context for Call<'_> {
             id: host.id.clone(),
             size: self.session.shape.size_of(role),
         })
+    }
+
+    fn enlarge_disk(&self, node: &str, bytes: u64) -> Result<(), Failure> {
+        super::disks::enlarge(self.session, node, &[bytes], Growth::Copy)
     }
 
     fn backup_repair(&self) -> Option<BackupRepair> {

@@ -9,6 +9,9 @@ use config::cluster::Host;
 use super::{Client, Remote, Trouble, ssh};
 use crate::host::cancel::CancelToken;
 
+/// Gives the data disk of the named worker so many bytes more room.
+pub type DiskEnlarger<'a> = dyn Fn(&str, u64) -> anyhow::Result<()> + Send + Sync + 'a;
+
 /// Opens connections to hosts.
 pub trait Transport: Send + Sync {
     /// Connects to a host and starts its agent.
@@ -33,6 +36,11 @@ pub trait Transport: Send + Sync {
     /// What an operator types to run a command on a host as root.
     fn ssh_line(&self, host: &Host, command: &str) -> String {
         ssh::Route::new(host, None).typed_as_root(command)
+    }
+
+    /// How the hosts' provider is asked for larger data disks. `None`: it cannot be reached from here.
+    fn disk_enlarger(&self) -> Option<&DiskEnlarger<'_>> {
+        None
     }
 }
 

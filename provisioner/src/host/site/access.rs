@@ -132,6 +132,22 @@ impl<'a> Site<'a> {
         Ok(refused)
     }
 
+    /// Connects to one host of the file, which may be new.
+    pub(crate) fn connect_one(
+        spec: &'a ClusterSpec,
+        host: &Host,
+        environment: &'a Environment<'a>,
+    ) -> Result<Self> {
+        let mut site = Self::new(spec, None, environment)?;
+        refuse(&site.admit(std::slice::from_ref(host))?)?;
+        Ok(site)
+    }
+
+    /// Whether a host has been given the cluster's identity.
+    pub(crate) fn is_owned(&self, host: &str) -> Result<bool> {
+        Ok(self.owner(host)?.is_some())
+    }
+
     pub(super) fn owner(&self, host: &str) -> Result<Option<Identity>> {
         match self.call(host, Request::Owner)? {
             Answer::Owner(owner) => Ok(owner),

@@ -12,7 +12,7 @@ use config::cluster::Host;
 use indicatif::HumanBytes;
 use serde::de::DeserializeOwned;
 
-use super::{Connected, Site, held};
+use super::{COMMAND_SECONDS, Connected, Site, held};
 use crate::host::remote::Pipe;
 use crate::host::wait;
 use crate::model::untrusted;
@@ -31,11 +31,19 @@ pub(super) struct Standby {
 impl Site<'_> {
     /// Runs a job that has no bulk data.
     pub(crate) fn storage<T: DeserializeOwned>(&self, host: &str, job: &Job) -> Result<T> {
-        let output = self.run(
-            host,
-            &Vec::from_iter(job.command().iter().map(String::as_str)),
-            "",
-        )?;
+        self.storage_within(host, job, COMMAND_SECONDS)
+    }
+
+    /// The same, for one that may take this many seconds.
+    pub(crate) fn storage_within<T: DeserializeOwned>(
+        &self,
+        host: &str,
+        job: &Job,
+        seconds: u64,
+    ) -> Result<T> {
+        let command = job.command();
+        let line = Vec::from_iter(command.iter().map(String::as_str));
+        let output = self.run_for(host, &line, "", seconds)?;
         stream::read_result(output.as_bytes())
             .map_err(|it| anyhow!("{host}: {}", untrusted::line(&format!("{it:#}"))))
     }

@@ -37,6 +37,8 @@ pub(crate) struct ClusterPart {
     pub accepts_response_changes: bool,
     /// Whether a command or a callback resizes hosts.
     pub can_resize: bool,
+    /// Whether a callback enlarges data disks.
+    pub can_enlarge_disks: bool,
     /// The cluster's zones, tokens and instances in the route registry, if it uses one.
     pub registry: Option<Held>,
     /// The addresses from which routers connect to the hosts, each with its router's URL. The routers are asked for them only when

@@ -54,6 +54,7 @@ pub(crate) struct Placer<'a> {
     /// The pods that follow their volumes, with their new workers.
     arrivals: Vec<(String, &'a Pod)>,
     only: Option<String>,
+    can_enlarge_disks: bool,
 }
 
 impl Transfer {
@@ -219,6 +220,7 @@ impl<'a> Placer<'a> {
             cluster: Some(&view.cluster),
             only: None,
             arrivals: Vec::new(),
+            can_enlarge_disks: view.part.cluster().is_some_and(|it| it.can_enlarge_disks),
         }
     }
 
@@ -262,7 +264,7 @@ impl<'a> Placer<'a> {
                 .workers
                 .get_mut(&worker)
                 .expect("it was chosen among them");
-            inventory.room = room_for(inventory, &group) - needed(inventory, &group);
+            inventory.room = room_for(inventory, &group).saturating_sub(needed(inventory, &group));
             for transfer in &mut group {
                 inventory.images.push(Image::default());
                 self.claims.insert(transfer.volume.claim(), worker.clone());
@@ -285,7 +287,7 @@ impl<'a> Placer<'a> {
             .find(|it| self.workers.contains_key(*it));
         let fits = |(name, it): &(&String, &Inventory)| {
             required.is_none_or(|it| it == *name)
-                && room_for(it, group) >= needed(it, group)
+                && (missing_room(it, group) == 0 || self.can_enlarge_disks && it.demand.is_some())
                 && it.images.len() + group.len() <= MAX_PER_WORKER
         };
         // Replicas often must not share a worker.
@@ -370,6 +372,11 @@ impl<'a> Placer<'a> {
     }
 }
 
+/// The bytes that a worker lacks for these transfers.
+pub(crate) fn missing_room(inventory: &Inventory, group: &[Transfer]) -> u64 {
+    needed(inventory, group).saturating_sub(room_for(inventory, group))
+}
+
 fn total(group: &[Transfer]) -> u64 {
     group
         .iter()
@@ -443,6 +450,18 @@ mod tests {
             cluster: None,
             only: None,
             arrivals: Vec::new(),
+            can_enlarge_disks: false,
+        }
+    }
+
+    #[test]
+    fn a_full_worker_takes_a_volume_only_if_its_data_disk_can_grow() {
+        for (has_disk, can_enlarge_disks) in [(true, true), (true, false), (false, true)] {
+            let mut placer = placer(&[1], &[]);
+            placer.can_enlarge_disks = can_enlarge_disks;
+            placer.workers.get_mut("w0").unwrap().demand = has_disk.then(Vec::new);
+            let shortage = placer.place(vec![transfer("data", 100)]).shortage();
+            assert_eq!(shortage.is_none(), has_disk && can_enlarge_disks);
         }
     }
 

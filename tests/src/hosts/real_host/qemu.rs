@@ -1,7 +1,10 @@
 //! A host as a virtual machine, for what namespaces cannot have of their own: Debian's kernel with its modules, AppArmor and
 //! control groups of version 2. The processor is emulated, so that it runs wherever the tests do, and slowly.
 
+use std::io::{self, Write as _};
 use std::net::IpAddr;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -32,6 +35,7 @@ const PREPARE: &str = r#"
 
 /// The disk is thrown away afterwards, so no write waits for the real one (`cache=unsafe`).
 const MACHINE: &str = "-nodefaults -display none -serial stdio -accel tcg -smp 2 -m 4G -device virtio-rng-pci \
+    -monitor unix:monitor,server,nowait \
     -drive file=image,format=raw,if=virtio,cache=unsafe \
     -netdev tap,id=card,ifname=card,script=no,downscript=no";
 
@@ -64,6 +68,7 @@ pub(crate) struct Qemu {
     pub(crate) process: Process,
     /// From where SSH reaches it: there is no other way in.
     from: Namespace,
+    monitor: PathBuf,
 }
 
 impl Qemu {
@@ -92,7 +97,18 @@ impl Qemu {
         Ok(Self {
             process: Process::start("qemu", command, inside, disk.folder())?,
             from: from.clone(),
+            monitor: disk.folder().join("monitor"),
         })
+    }
+
+    /// Runs a command of QEMU's monitor, which must print no error.
+    pub(crate) fn control(&self, command: &str) -> Result<()> {
+        let mut socket = UnixStream::connect(&self.monitor)?;
+        writeln!(socket, "{command}")?;
+        socket.shutdown(std::net::Shutdown::Write)?;
+        let output = io::read_to_string(socket)?;
+        ensure!(!output.contains("Error"), "{command}: {output}");
+        Ok(())
     }
 
     /// A command in the machine.

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::proxy::refusal;
@@ -163,6 +163,22 @@ impl Objects {
                 Value::Null,
                 |it| json!({collection.trim_end_matches('s'): it}),
             ),
+            ("POST", ["servers", id, "os_volume_attachments"]) => {
+                let body: Value = serde_json::from_str(&request.body)?;
+                let volume = self.find("volumes", &body["volumeAttachment"]["volumeId"])?;
+                ensure!(
+                    volume["status"] == "available",
+                    "{volume} is attached twice"
+                );
+                volume["status"] = json!("in-use");
+                volume["attachments"] = json!([{"server_id": id}]);
+                json!({})
+            }
+            ("POST", ["volumes", id, "action"]) => {
+                let mut body: Value = serde_json::from_str(&request.body)?;
+                self.find("volumes", &json!(id))?["size"] = body["os-extend"]["new_size"].take();
+                json!({})
+            }
             ("POST", [collection]) => self.create(collection, &request.body)?,
             ("DELETE", [collection, id]) => {
                 self.of(collection).retain(|it| it["id"] != *id);

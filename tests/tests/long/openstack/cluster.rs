@@ -11,26 +11,32 @@ use harness::cluster::provisioned::platform::{CLUSTERED, Platform, Request, Tena
 use harness::servers::openstack::{Api, Fault, Guests, OpenStack, Proxy};
 use serde_json::{Value, json};
 
-const SHOP: &str = "shop";
+pub(super) const SHOP: &str = "shop";
 const TIMEOUT: Duration = Duration::from_mins(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Lets `platform apply` find the SDK in the host's mirror.
 const INDEX_MIRROR: &str = "cd /srv/mirror; rm Release; apt-ftparchive packages . >Packages; apt-ftparchive release . >/tmp/Release; mv /tmp/Release .";
 
-struct Shop {
-    guests: Guests,
-    platform: Platform,
-    tenant: Tenant,
+pub(super) struct Shop {
+    pub(super) guests: Guests,
+    pub(super) platform: Platform,
+    pub(super) tenant: Tenant,
     _proxy: Proxy,
-    cloud: OpenStack,
+    pub(super) cloud: OpenStack,
     began: Instant,
 }
 
 #[test]
 fn a_cluster_is_ordered_scaled_resized_repaired_and_deleted() {
     let bundle = Bundle::current().unwrap();
-    let mut shop = Shop::install(&bundle).unwrap();
+    let mut shop = Shop::install(&bundle, |platform| {
+        *platform.field("broker.maintenance") =
+            json!({"check_every": "20s", "replace_after": "20s"});
+        // A test host has the machine's two CPUs, so it can only become smaller.
+        platform.field("catalog.plans")[1]["sizes"] = json!(["medium", "small"]);
+    })
+    .unwrap();
     shop.complete("the order", &Request::order(SHOP, CLUSTERED, None));
     assert_eq!(shop.workers("/flavor/original_name"), ["m.medium"]);
 
@@ -72,6 +78,7 @@ fn a_cluster_is_ordered_scaled_resized_repaired_and_deleted() {
 
     shop.complete("the deletion", &Request::delete(SHOP, CLUSTERED));
     assert_eq!(shop.counts(), (0, 0));
+    assert_eq!(shop.cloud.all_volumes().unwrap(), [Value::Null; 0]);
 
     let status = || shop.platform.site.provision(&["platform", "status"], 0);
     let report = status().unwrap().stdout;
@@ -91,7 +98,7 @@ fn a_cluster_is_ordered_scaled_resized_repaired_and_deleted() {
 }
 
 impl Shop {
-    fn install(bundle: &Bundle) -> Result<Self> {
+    pub(super) fn install(bundle: &Bundle, configure: impl FnOnce(&mut Platform)) -> Result<Self> {
         let began = Instant::now();
         let site = Site::start("openstack", &["edge-1"], bundle.folder())?;
         let cloud = OpenStack::start(&site.stranger.namespace)?;
@@ -121,12 +128,8 @@ impl Shop {
         platform.unset("pool");
         *platform.field("openstack") =
             json!({"clouds": "clouds.yaml", "image": "debian-13", "network": "site"});
-        *platform.field("broker.maintenance") =
-            json!({"check_every": "20s", "replace_after": "20s"});
-        let plan = &mut platform.field("catalog.plans")[1];
-        plan["workers"] = json!(1);
-        // A test host has the machine's two CPUs, so it can only become smaller.
-        plan["sizes"] = json!(["medium", "small"]);
+        platform.field("catalog.plans")[1]["workers"] = json!(1);
+        configure(&mut platform);
         platform.install()?;
         platform.on_edge("provisioner openstack --file /etc/gatehouse/openstack.yaml check")?;
         let mut tenant = platform.tenant("acme");
@@ -142,7 +145,7 @@ impl Shop {
         })
     }
 
-    fn complete(&mut self, what: &str, request: &Request) {
+    pub(super) fn complete(&mut self, what: &str, request: &Request) {
         let tenant = self.tenant.clone();
         thread::scope(|scope| {
             let operation = scope.spawn(|| tenant.complete(request));
@@ -152,10 +155,14 @@ impl Shop {
     }
 
     /// Boots and removes the servers' hosts until a condition holds.
-    fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub(super) fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + TIMEOUT + Duration::from_mins(1);
         while !holds(self) {
-            assert!(Instant::now() < deadline, "timed out waiting for {what}");
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for {what}:\n{}",
+                self.platform.broker_log()
+            );
             harness::interrupt::check().unwrap();
             let network = &mut self.platform.site.fleet.network;
             self.guests.follow(&self.cloud, network).unwrap();
@@ -180,14 +187,14 @@ impl Shop {
     }
 
     /// A field of each worker's server.
-    fn workers(&self, pointer: &str) -> Vec<String> {
+    pub(super) fn workers(&self, pointer: &str) -> Vec<String> {
         let servers = self.cloud.servers(".*worker.*").unwrap();
         let field = |server: &Value| Some(server.pointer(pointer)?.as_str()?.to_owned());
         Vec::from_iter(servers.iter().map(|it| field(it).unwrap()))
     }
 
     /// How many servers and ports the cloud has.
-    fn counts(&self) -> (usize, usize) {
+    pub(super) fn counts(&self) -> (usize, usize) {
         let admin = &self.cloud.admin;
         let ports = admin.list(Api::Neutron, "/ports?fields=id", "ports");
         let servers = self.cloud.servers(".*");

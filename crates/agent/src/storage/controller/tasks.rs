@@ -11,6 +11,9 @@ use crate::storage::volume::{
     self, BACKUP, ClaimRecord, HELD, Image, Inventory, LABEL_PREFIX, MAX_PER_WORKER, Volume,
 };
 
+/// The room that a data disk offers the scheduler. Only the broker knows how far its tenant's quota lets it grow.
+const MAX_GROWTH: u64 = 16 << 40;
+
 #[derive(Debug, PartialEq)]
 pub(super) enum Task {
     Provision(Volume),
@@ -275,9 +278,22 @@ fn unsupported(claim: &ClaimSpec, class: &StorageClass) -> Option<&'static str> 
 /// The size of the largest claim that the scheduler may send here.
 pub(super) fn room_for(disk: &Inventory) -> u64 {
     match disk.images.len() < MAX_PER_WORKER {
+        true if disk.demand.is_some() => disk.room.max(MAX_GROWTH),
         true => disk.room,
         false => 0,
     }
+}
+
+/// The room that a task needs, if a data disk has to grow for it first.
+pub(super) fn awaited_room(task: &Task, disk: &Inventory) -> Option<u64> {
+    let (volume, bytes) = match task {
+        Task::Provision(volume) => (volume, volume.capacity),
+        Task::Grow(volume, _, bytes) => (volume, *bytes),
+        _ => return None,
+    };
+    let present = disk.image(&volume.location).map_or(0, |it| it.bytes);
+    let needed = bytes.saturating_sub(present);
+    (disk.demand.is_some() && needed > disk.room).then_some(needed)
 }
 
 /// Whether a pod uses a volume, and a controller would replace it.

@@ -153,6 +153,7 @@ fn a_tenant_over_its_quota_can_only_shrink() {
     let quota = Quota {
         clusters: 2,
         hosts: 6,
+        disks: 0,
     };
     let allows = |usage: &[usize], before, after| check_quota(usage, before, after, quota).is_ok();
     assert!(allows(&[4], None, 2) && !allows(&[4], None, 3));
@@ -166,6 +167,7 @@ fn a_tenant_cannot_pile_up_backups_by_ordering_and_deleting() {
     let quota = Quota {
         clusters: 1,
         hosts: 6,
+        disks: 0,
     };
     let allows = |usage: &[usize], before| check_quota(usage, before, 1, quota).is_ok();
     assert_eq!(deleted().usage(), Some(0));

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 
 use config::roles::Role;
 
-use super::{cannot_join, grow, take_out};
+use super::{grow, take_out};
 use crate::decisions::gate::{self, Asset, Refusal};
-use crate::decisions::{limits, zones};
+use crate::decisions::{handover, limits, zones};
 use crate::driver::Report;
 use crate::model::failure::Failure;
 use crate::model::record::{Cluster, Shape, Slot, SlotState, Stage};
@@ -33,6 +33,38 @@ impl Review<'_> {
                 grow(&mut next, self.shape, None);
                 self.shrink(&mut next).is_ok() && next.slots != cluster.slots
             }
+    }
+
+    /// The node whose data disk moves to a new host next. One that has lost its host already comes first.
+    pub(crate) fn due_for_handover<'c>(&self, cluster: &'c Cluster) -> Option<&'c Slot> {
+        let due = cluster
+            .slots
+            .iter()
+            .filter(|it| self.is_handed_over(cluster, it));
+        due.min_by_key(|it| (!it.role.is_master(), it.successor().is_none()))
+    }
+
+    /// Whether a node's handover may start or continue.
+    pub(crate) fn is_handed_over(&self, cluster: &Cluster, slot: &Slot) -> bool {
+        handover::is_due(
+            cluster,
+            self.shape,
+            slot,
+            self.report,
+            &self.in_outage,
+            &self.at,
+        )
+    }
+
+    /// Whether a handover is due, or a successor is no longer needed.
+    pub(crate) fn has_handover_work(&self, cluster: &Cluster) -> bool {
+        let has_work = |it: &Slot| it.successor().is_some() || self.is_handed_over(cluster, it);
+        cluster.slots.iter().any(has_work)
+    }
+
+    /// Whether a node's host is replaced by a handover, if at all. No spare stands in for it then, and nothing is restored.
+    fn keeps_its_disk(&self, cluster: &Cluster, slot: &Slot) -> bool {
+        handover::is_way_out(cluster, slot, self.report, &self.at)
     }
 
     /// The host to acquire a spare for. A role has one spare at most, and a worker waits for every other change of hosts.
@@ -181,7 +213,7 @@ impl Review<'_> {
         let has_room = members.len() <= cluster.host_limit(self.shape, role);
         let failed = members
             .iter()
-            .filter(|it| !self.is_up(it) && cannot_join(it));
+            .filter(|it| !self.is_up(it) && it.cannot_join() && !self.keeps_its_disk(cluster, it));
         let has_successor = !has_room || extras.iter().any(|it| self.is_up(it));
         // No apply can run while a dead master is in the cluster file, so two dead masters of five must leave together.
         let is_dead_master =
@@ -235,9 +267,10 @@ impl Review<'_> {
     }
 
     fn is_due(&self, cluster: &Cluster, slot: &Slot) -> bool {
-        slot.request.is_some()
+        let is_due = slot.request.is_some()
             || (!self.in_outage.contains(&slot.name)
-                && limits::is_dead(cluster, self.shape, slot, &self.at))
+                && limits::is_dead(cluster, self.shape, slot, &self.at));
+        is_due && !self.keeps_its_disk(cluster, slot)
     }
 
     fn is_up(&self, slot: &Slot) -> bool {

@@ -8,8 +8,8 @@ use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    KeptHost, Operation, OperationKind, OperationState, Settings, Slot, SlotState, Stage, Subject,
-    System, Upgrade, UpgradeState, VolumeRequest, Volumes,
+    Disk, Disks, KeptHost, Operation, OperationKind, OperationState, Settings, Slot, SlotState,
+    Stage, Subject, System, Upgrade, UpgradeState, VolumeRequest, Volumes,
 };
 use crate::model::clock::Millis;
 use crate::model::failure::Failure;
@@ -81,6 +81,9 @@ pub struct Cluster {
     /// Its former hosts that are kept for their data, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept_hosts: Vec<KeptHost>,
+    /// Its data disks that belong to no node.
+    #[serde(default, skip_serializing_if = "Disks::is_empty")]
+    pub disks: Disks,
     /// How many slots it has ever had. Node names are not reused.
     pub slots_created: u32,
     /// The platform's latest request.
@@ -194,6 +197,12 @@ pub struct Health {
     pub claims: BTreeMap<String, Vec<String>>,
     /// Those that would be lost with a node, for the nodes where that is not all of them.
     pub at_risk: BTreeMap<String, Vec<String>>,
+    /// By node with a data disk: its claims whose volumes are not on that disk.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub off_disk: BTreeMap<String, Vec<String>>,
+    /// A node whose data disk could not be enlarged for a claim, and the cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_failure: Option<(String, Failure)>,
     /// By worker that is down and has claims.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub waiting: BTreeMap<String, super::WaitingVolumes>,
@@ -511,10 +520,39 @@ impl Cluster {
         }
     }
 
-    /// The provider's key for one of its nodes.
+    /// The provider's key for the host of one of its nodes.
     #[must_use]
     pub fn key_of(&self, node: &str) -> String {
-        format!("{}-{node}", self.name)
+        let slots = self.slots.iter().map(|it| (&it.name, &it.machine));
+        let kept = self.kept_hosts.iter().map(|it| (&it.node, &it.machine));
+        let found = slots.chain(kept).find(|(name, _)| *name == node);
+        self.key_named(found.and_then(|it| it.1.as_deref()).unwrap_or(node))
+    }
+
+    /// The provider's key for a machine of this name, or for the data disk of a node of this name.
+    pub(crate) fn key_named(&self, name: &str) -> String {
+        format!("{}-{name}", self.name)
+    }
+
+    /// The data disks of its nodes and of its kept hosts, each with its node's name.
+    pub(crate) fn data_disks(&self) -> impl Iterator<Item = (&str, &Disk)> {
+        let slots = self.slots.iter().map(|it| (&it.name, &it.disk));
+        let kept = self.kept_hosts.iter().map(|it| (&it.node, &it.disk));
+        let all = slots.chain(kept);
+        all.filter_map(|(node, disk)| Some((node.as_str(), disk.as_ref()?)))
+    }
+
+    pub(crate) fn disk_mut(&mut self, node: &str) -> Option<&mut Disk> {
+        self.slot_mut(node)?.disk.as_mut()
+    }
+
+    /// What its data disks count against its tenant's quota.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.data_disks().map(|(_, it)| it.ordered_bytes).sum()
+    }
+
+    pub(crate) fn has_disks(&self) -> bool {
+        self.data_disks().next().is_some() || !self.disks.spent.is_empty()
     }
 
     /// Starts an operation. One that is still in progress has thereby failed.

@@ -4,8 +4,11 @@ use config::plans::Size;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
-use super::Host;
+use super::{Disk, DiskStage, Host, Successor};
 use crate::model::clock::Millis;
+
+/// A host that has failed to join this often is exchanged for another.
+const JOIN_ATTEMPTS: u32 = 3;
 
 /// A place for one host. It is recorded before the host is acquired, and removed after it is released.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +50,12 @@ pub struct Slot {
     /// Who has reported that its disk is gone. The report is void once the host responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_loss: Option<DiskLoss>,
+    /// The node's data disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Disk>,
+    /// The name in its host's key, if that host has taken the disk over from another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
 }
 
 /// The source of a report that a host's disk is gone.
@@ -81,6 +90,12 @@ pub struct KeptHost {
     /// Whether it has responded since it left. Its disk exists then, and does not expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_returned: bool,
+    /// As [`Slot::disk`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Disk>,
+    /// As [`Slot::machine`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
 }
 
 impl KeptHost {
@@ -155,7 +170,47 @@ impl Slot {
             awaits_consent: false,
             is_backed_up: false,
             disk_loss: None,
+            disk: None,
+            machine: None,
         }
+    }
+
+    /// The name of a cluster's node or machine with this number.
+    pub(crate) fn name_of(role: Role, number: u32) -> String {
+        let kind = if role.is_master() { "master" } else { "worker" };
+        format!("{kind}-{number}")
+    }
+
+    /// The name in its host's key.
+    pub(crate) fn machine(&self) -> &str {
+        self.machine.as_ref().unwrap_or(&self.name)
+    }
+
+    pub(crate) fn successor(&self) -> Option<&Successor> {
+        self.disk.as_ref()?.successor.as_ref()
+    }
+
+    /// Whether it has a disk that is not in service yet.
+    pub(crate) fn has_pending_disk(&self) -> bool {
+        let disk = self.disk.as_ref();
+        disk.is_some_and(|it| it.stage < DiskStage::InService)
+    }
+
+    /// Who has reported that its host is gone.
+    pub(crate) fn host_loss(&self) -> Option<DiskLoss> {
+        self.disk_loss.or_else(|| self.disk.as_ref()?.host_loss)
+    }
+
+    /// Withdraws the reports that its host is gone, as far as they match.
+    pub(crate) fn withdraw_host_loss(&mut self, is_void: impl Fn(DiskLoss) -> bool) {
+        let of_disk = self.disk.as_mut().map(|it| &mut it.host_loss);
+        for loss in of_disk.into_iter().chain([&mut self.disk_loss]) {
+            loss.take_if(|it| is_void(*it));
+        }
+    }
+
+    pub(crate) fn cannot_join(&self) -> bool {
+        self.stage != Stage::Joined && (self.unfit.is_some() || self.join_failures >= JOIN_ATTEMPTS)
     }
 
     /// Whether its host must be kept for the data on its disk when it leaves.

@@ -108,6 +108,7 @@ impl Installation {
     fn leased_hosts(&self) -> usize {
         let request = crate::hosts::provider::List {
             cluster: self.cluster.name.clone(),
+            only_states: false,
         };
         self.pool
             .as_ref()

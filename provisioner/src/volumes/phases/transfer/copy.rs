@@ -1,5 +1,6 @@
 //! Makes a verified copy of a volume on its target, from its worker or from a backup. The volume itself is not changed.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -19,7 +20,7 @@ use crate::host::site::Site;
 use crate::model::error::Error;
 use crate::volumes::backup::points::{self, UnreadableBackup};
 use crate::volumes::model::catalog::{Content as _, Entry, Source, VolumeBackup};
-use crate::volumes::model::placement::{Origin, Transfer};
+use crate::volumes::model::placement::{self, Origin, Transfer};
 
 /// The owner of a move's snapshots.
 const OWNER: &str = "move";
@@ -53,8 +54,26 @@ pub(super) struct Replica {
 ///
 /// If their worker has no room for snapshots, there are no replicas, and the volumes are copied once their pods have stopped.
 pub(super) fn precopy(site: &Site<'_>, group: &[Transfer]) -> Result<Vec<Replica>> {
+    make_room(site, group)?;
     replicate(site, group)
         .or_else(|error| do_without_snapshots(site, &group[0], error).map(|()| Vec::new()))
+}
+
+/// Has the targets' data disks enlarged, as far as these transfers need that.
+fn make_room(site: &Site<'_>, transfers: &[Transfer]) -> Result<()> {
+    let Some(enlarge) = site.environment.transport.disk_enlarger() else {
+        return Ok(());
+    };
+    for target in BTreeSet::from_iter(transfers.iter().map(|it| &it.to)) {
+        ensure!(!site.is_skipped(target), "{target} is skipped");
+        let own = Vec::from_iter(transfers.iter().filter(|it| it.to == *target).cloned());
+        let inventory = site.inventory(target)?;
+        let missing = placement::missing_room(&inventory, &own);
+        if missing > 0 && inventory.demand.is_some() {
+            enlarge(target, missing)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the error of a copy from snapshots, unless a full disk explains it.
@@ -100,6 +119,10 @@ pub(super) fn stage_all<'a>(
     transfers: &'a [Transfer],
     replicas: &[Replica],
 ) -> Result<Vec<Staged<'a>>> {
+    // A replica has its room, and its pods are down by now.
+    let mut new = transfers.to_vec();
+    new.retain(|it| !replicas.iter().any(|replica| replica.is_of(it)));
+    make_room(site, &new)?;
     let stage = |it: &'a Transfer| {
         let replica = replicas.iter().find(|replica| replica.is_of(it));
         stage(site, it, replica.cloned())

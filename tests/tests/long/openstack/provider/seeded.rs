@@ -1,4 +1,4 @@
-//! The life of a host, 200 times, with the provider killed at random points and the API failing at random.
+//! The life of a host and its data disk, 200 times, with the provider killed at random points and the API failing at random.
 //!
 //! A seed fixes the plan and the sequence of faults, but not the services' timing. `GATEHOUSE_SEED=N` runs only that one.
 
@@ -109,6 +109,7 @@ impl Run<'_> {
             }
             self.drain();
             assert_serves(self.cloud, key, &host);
+            self.use_disk(&host);
         }
         if self.rng.u8(..3) == 0 {
             self.kill("release", &request(key, &[]), 13);
@@ -117,8 +118,21 @@ impl Run<'_> {
         self.drain();
         let listing = self.succeed("list", &request(key, &[]));
         for host in listing["hosts"].as_array().unwrap() {
-            assert_eq!(host["key"], **key);
-            self.succeed("release", &resize_request(key, host, "small"));
+            let listed = host["key"].as_str().unwrap();
+            assert!([key, &self.successor_key()].contains(&&listed.to_owned()));
+            self.succeed("release", &resize_request(listed, host, "small"));
+        }
+        if listing["disks"] != json!([]) {
+            let mut request = request(key, &[]);
+            request["disk"] = json!(self.disk_key());
+            if self.rng.bool() {
+                self.kill("release-disk", &request, 7);
+            }
+            self.succeed("release-disk", &request);
+            assert_eq!(
+                self.cloud.volumes(&self.disk_key()).unwrap(),
+                [Value::Null; 0]
+            );
         }
         self.drain();
         assert_eq!(self.foreign.others(self.cloud), [Value::Null; 0], "leaked");
@@ -126,6 +140,58 @@ impl Run<'_> {
             self.foreign.assert_never_named(provider);
         }
         eprintln!("seed {} has passed", self.seed);
+    }
+
+    fn disk_key(&self) -> String {
+        self.foreign.key.replace("-1", "-7")
+    }
+
+    fn successor_key(&self) -> String {
+        self.foreign.key.replace("-1", "-2")
+    }
+
+    /// Attaches a data disk, and may enlarge it and move it to a successor.
+    fn use_disk(&mut self, host: &Value) {
+        let (key, successor_key) = (self.foreign.key.clone(), self.successor_key());
+        let mut first = resize_request(&key, host, "small");
+        (first["disk"], first["bytes"]) = (json!(self.disk_key()), json!(1_u64 << 30));
+        first["disk_id"] = self.attach(&first)["id"].take();
+        if self.rng.bool() {
+            first["bytes"] = json!(2_u64 << 30);
+            self.attach(&first);
+        }
+        if self.rng.bool() {
+            let mut order = request(&successor_key, &[host["zone"].as_str().unwrap()]);
+            order["disk"] = first["disk"].clone();
+            let successor = self.succeed("acquire", &order);
+            assert_eq!(successor["zone"], host["zone"]);
+            let mut second = first.clone();
+            (second["key"], second["id"]) = (json!(successor_key), successor["id"].clone());
+            let early = self.provider(None, Arc::default()).run("attach", &second);
+            assert!(!early.unwrap().status.success(), "a disk is attached twice");
+            self.kill("destroy", &first, 6);
+            self.succeed("destroy", &first);
+            self.attach(&second);
+        }
+    }
+
+    /// Kills a first call, and checks that the second leaves the disk with this server alone.
+    fn attach(&mut self, request: &Value) -> Value {
+        self.kill("attach", request, 12);
+        let disk = self.succeed("attach", request);
+        let path = format!("/volumes/{}", id(&disk));
+        let volume = self.cloud.member.get(Api::Cinder, &path).unwrap()["volume"].take();
+        let attachments = volume["attachments"].as_array().unwrap();
+        assert_eq!(
+            Vec::from_iter(attachments.iter().map(|it| &it["server_id"])),
+            [&request["id"]]
+        );
+        assert_eq!(
+            volume["size"].as_u64().map(|it| it << 30),
+            request["bytes"].as_u64()
+        );
+        assert!(request["disk_id"].is_null() || request["disk_id"] == disk["id"]);
+        disk
     }
 
     fn order(&mut self) -> Value {

@@ -294,3 +294,30 @@ proptest! {
         prop_assert!(!changes.contains_key("other"));
     }
 }
+
+#[test]
+fn only_a_data_disk_makes_a_claim_wait_for_room() {
+    let volume = Volume::new("pvc-1", "w1", 0, 30 << 30, json!({}));
+    let image = Image {
+        volume: "pvc-1".to_owned(),
+        bytes: 30 << 30,
+        ..Image::default()
+    };
+    let mut disk = Inventory {
+        room: 10 << 30,
+        ..Inventory::default()
+    };
+    let new = Task::Provision(volume.clone());
+    assert_eq!(
+        (awaited_room(&new, &disk), room_for(&disk)),
+        (None, 10 << 30)
+    );
+    disk.demand = Some(Vec::new());
+    assert_eq!(awaited_room(&new, &disk), Some(30 << 30));
+    assert!(room_for(&disk) >= 30 << 30);
+    disk.images.push(image.clone());
+    let growth = |gib: u64| Task::Grow(volume.clone(), image.clone(), gib << 30);
+    assert_eq!(awaited_room(&new, &disk), None);
+    assert_eq!(awaited_room(&growth(40), &disk), None);
+    assert_eq!(awaited_room(&growth(41), &disk), Some(11 << 30));
+}

@@ -23,6 +23,7 @@ fn pool(hosts: &[PoolHost]) -> Leases {
 fn request(key: &str, size: Size) -> Acquire {
     Acquire {
         masters: None,
+        disk: None,
         tenant_limit: None,
         zones: Vec::new(),
         reserved_addresses: Vec::new(),
