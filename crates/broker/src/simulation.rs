@@ -158,10 +158,10 @@ impl Simulation {
             deadline: Instant::now() + Duration::from_millis(HOUR),
             tenant: cluster.tenant.clone(),
             operation: cluster.operation.id.clone(),
-            nodes: cluster
+            machines: cluster
                 .working_nodes()
                 .filter(|_| task.lane() == Lane::Backups)
-                .map(|it| it.name.clone())
+                .map(|it| it.machine().to_owned())
                 .collect(),
         };
         world.check_start(&job, &cluster);

@@ -25,6 +25,7 @@ pub(crate) fn candidates(cluster: &Cluster) -> Vec<(Slot, bool)> {
         .filter(|it| !it.is_given_up && !it.is_backed_up);
     let kept = kept.map(|it| Slot {
         host: Some(it.host.clone()),
+        machine: it.machine.clone(),
         stage: Stage::Joined,
         ..Slot::new(it.node.clone(), Role::Worker, cluster.shape.size)
     });

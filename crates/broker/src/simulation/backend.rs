@@ -369,7 +369,8 @@ impl Backend for Simulated<'_> {
         let is_own = cluster
             .slots
             .iter()
-            .all(|it| world.machines.contains_key(&cluster.key_of(&it.name)));
+            .map(|it| cluster.key_of(&it.name))
+            .all(|key| world.machines.contains_key(&key) || world.reserved.contains_key(&key));
         world.require(is_own, "a backup contacts a released host");
         Ok(world.back_up_databases(cluster))
     }

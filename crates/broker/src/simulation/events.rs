@@ -425,7 +425,7 @@ impl World {
 
     fn set_skew(&mut self, skew: i64) {
         if std::mem::replace(&mut self.skew, skew) != skew {
-            self.sites.values_mut().for_each(|it| it.spares = 0);
+            self.sites.values_mut().for_each(|it| it.spares.clear());
         }
     }
 
@@ -473,16 +473,16 @@ impl World {
         commands::run(&mut cluster, command, &settings, &self.at()).ok()?;
         let site = self.site(name);
         match command {
-            Command::Resume => site.spares = 0,
+            Command::Resume => site.spares.clear(),
             Command::Undelete(_) => {
                 (site.deleted, site.spares, site.first_revision) =
-                    (None, 0, revision(&settings.shared));
+                    (None, [].into(), revision(&settings.shared));
                 (site.is_given_up, site.awaits_undelete, site.lacks_etcd) = (false, false, false);
             }
             Command::Replace { node, .. } | Command::ReplaceLost(node) => {
                 // The replacement of lost masters resets the daily limit.
                 if cluster.without_api_since().is_some() {
-                    site.spares = 0;
+                    site.spares.clear();
                 }
                 self.machines.get_mut(&cluster.key_of(node))?.is_unwanted = true;
             }

@@ -168,9 +168,9 @@ impl World {
             && peers().all(|it| !it.is_unwanted)
             && !task.job.is_cancelled()
         {
-            self.site(name).spares += 1;
+            self.site(name).spares.insert(request.key.clone());
             self.require(
-                self.sites[name].spares <= 3,
+                self.sites[name].spares.len() <= 3,
                 "rule 2: replacements do not end",
             );
         }

@@ -171,7 +171,7 @@ pub(super) struct Site {
     /// When a check last found it usable.
     pub(super) served: Millis,
     /// Spares since the operator or the clock last reset their limit.
-    pub(super) spares: usize,
+    pub(super) spares: BTreeSet<String>,
     /// Applies that the running task has tried.
     pub(super) applies: usize,
     /// The keys of the destroyed machines whose addresses its node guards admit.

@@ -309,4 +309,36 @@ mod tests {
             assert_eq!(cluster.purge_at, (subset == 0).then_some(MONDAY));
         }
     }
+
+    #[test]
+    fn a_disk_that_has_moved_since_the_record_stays_with_its_node_and_is_never_blank() {
+        let mut cluster = fixtures::running();
+        let listed = ["master-1", "worker-4", "worker-900"].map(|name| Listed {
+            key: cluster.key_named(name),
+            id: name.to_owned(),
+        });
+        let disks = [("worker-4", Some("worker-900")), ("worker-7", None)];
+        let disks = disks.map(|(node, machine)| ListedDisk {
+            key: cluster.key_named(node),
+            id: format!("disk of {node}"),
+            bytes: 30 << 30,
+            host: machine.map(|it| cluster.key_named(it)),
+        });
+        let nodes = by_node(&cluster, listed.into(), &disks);
+        let host = |(node, _): &(String, Listed)| (node.clone(), Host::at([192, 0, 2, 1].into()));
+        let found = Found {
+            hosts: nodes.iter().map(host).collect(),
+            machines: nodes.into_iter().map(|it| (it.0, it.1.id)).collect(),
+            disks: disks.into(),
+            backups: Vec::new(),
+        };
+        reconcile(&mut cluster, &found, MONDAY);
+
+        let machines = cluster.slots.iter().map(|it| (&*it.name, it.machine()));
+        let expected = [("master-1", "master-1"), ("worker-4", "worker-900")];
+        assert_eq!(Vec::from_iter(machines), expected);
+        let disk = cluster.slots[1].disk.as_ref().unwrap();
+        assert!(disk.stage > DiskStage::Blank && cluster.slots_created > 900);
+        assert_eq!(cluster.disks.unowned, ["disk of worker-7"]);
+    }
 }

@@ -437,10 +437,10 @@ impl State {
             deadline: now + lane.timeout(config),
             tenant: tenant.to_owned(),
             operation: operation.id.clone(),
-            nodes: contacted
+            machines: contacted
                 .iter()
                 .flat_map(|it| it.working_nodes())
-                .map(|it| it.name.clone())
+                .map(|it| it.machine().to_owned())
                 .collect(),
         };
         Some((*at, job))

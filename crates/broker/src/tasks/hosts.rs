@@ -110,8 +110,19 @@ fn fill_slot(
         ),
         _ => failure,
     })?;
+    let now = session.at().now;
+    // A spare counts with the first record of it, so that one whose disk fails counts too.
+    let count_if_new = |cluster: &mut Cluster| {
+        let is_new = cluster
+            .slot(&slot.name)
+            .is_some_and(|it| it.host.is_none() && it.disk.is_none());
+        if is_new && cluster.members(role).count() >= session.shape.count(role) {
+            limits::count_substitution(cluster, now);
+        }
+    };
     if slot.disk.is_some() || (has_disks && disks::is_wanted(role, &session.shape)) {
         let mut with_host = session.update(|cluster| {
+            count_if_new(cluster);
             if let Some(slot) = cluster.slot_mut(&slot.name) {
                 slot.disk.get_or_insert_with(Disk::new);
             }
@@ -121,13 +132,10 @@ fn fill_slot(
         }
         super::disks::attach(session, &with_host, &slot.name)?;
     }
-    let now = session.at().now;
     let recorded = session.update(|cluster| {
-        let is_new = cluster
-            .slot_mut(&slot.name)
-            .is_some_and(|it| it.host.replace(host.clone()).is_none());
-        if is_new && cluster.members(role).count() > session.shape.count(role) {
-            limits::count_substitution(cluster, now);
+        count_if_new(cluster);
+        if let Some(slot) = cluster.slot_mut(&slot.name) {
+            slot.host = Some(host.clone());
         }
         cluster.is_settled = false;
     });

@@ -72,8 +72,10 @@ impl<'a> Session<'a> {
 
     /// The cluster as its backups see it: with the nodes that are leaving, and without hosts that may be released unused.
     pub(super) fn with_working_nodes(&self, cluster: &Cluster) -> Cluster {
-        let is_known =
-            |it: &&Slot| self.job.task.lane() != Lane::Backups || self.job.nodes.contains(&it.name);
+        let is_known = |slot: &&Slot| {
+            let mut machines = self.job.machines.iter();
+            self.job.task.lane() != Lane::Backups || machines.any(|it| it == slot.machine())
+        };
         let active = |it: &Slot| Slot {
             state: SlotState::Active,
             ..it.clone()

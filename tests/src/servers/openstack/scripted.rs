@@ -154,6 +154,7 @@ impl Objects {
             ("GET", ["os_availability_zone"]) => {
                 json!({"availabilityZoneInfo": [{"zoneName": "a", "zoneState": {"available": true}}]})
             }
+            ("GET", ["os_quota_sets", _]) => json!({"quota_set": {}}),
             ("GET", [collection] | [collection, "detail"]) => self.page(collection, query),
             ("GET", ["flavors", id, "os_extra_specs"]) => {
                 let specs = self.find("flavors", &json!(id))?["specs"].as_object();

@@ -7,16 +7,20 @@ use serde_json::json;
 use super::cluster::SHOP;
 use super::disks::Business;
 
-#[test]
-fn a_cluster_of_one_host_gets_a_disk_and_outlives_that_host() {
-    let mut business = upgraded(SINGLE, 1);
-    business.survive("a destroyed host", |shop| shop.delete_server("master"));
+mod single {
+    #[test]
+    fn a_cluster_of_one_host_gets_a_disk_and_outlives_that_host() {
+        let mut business = super::upgraded(super::SINGLE, 1);
+        business.survive("a destroyed host", |shop| shop.delete_server("master"));
+    }
 }
 
-#[test]
-fn a_master_and_a_worker_get_disks_and_the_database_outlives_the_worker() {
-    let mut business = upgraded(CLUSTERED, 2);
-    business.survive("a destroyed worker", |shop| shop.delete_server("worker"));
+mod clustered {
+    #[test]
+    fn a_master_and_a_worker_get_disks_and_the_database_outlives_the_worker() {
+        let mut business = super::upgraded(super::CLUSTERED, 2);
+        business.survive("a destroyed worker", |shop| shop.delete_server("worker"));
+    }
 }
 
 fn upgraded(plan: &str, hosts: usize) -> Business {

@@ -24,8 +24,8 @@ pub(crate) struct Job {
     pub(crate) tenant: String,
     /// The ID of the record's operation when the job was taken.
     pub(crate) operation: String,
-    /// For a backup: the nodes that it may contact.
-    pub(crate) nodes: Vec<String>,
+    /// For a backup: the machines that it may contact.
+    pub(crate) machines: Vec<String>,
 }
 
 impl Job {
@@ -58,15 +58,15 @@ impl Job {
         Instant::now() >= self.deadline
     }
 
-    /// Whether a request or a pause cancels it, or the removal of a node that it may contact.
+    /// Whether a request or a pause cancels it, or the removal of a machine that it may contact.
     pub(crate) fn is_superseded(&self, cluster: &Cluster, at: &Situation<'_>) -> bool {
         let yields = cluster.operation.kind == OperationKind::Delete
             || (self.task == Task::Chore(Chore::Check) && cluster.volume_request().is_none());
-        let has_left = |node: &String| cluster.working_nodes().all(|it| it.name != *node);
+        let has_left = |name: &String| cluster.working_nodes().all(|it| it.machine() != name);
         (yields && cluster.operation.id != self.operation)
             || (self.task == Task::Order && cluster.operation.cancelled_by.is_some())
             || schedule::is_interrupted(self.task, cluster)
-            || self.nodes.iter().any(has_left)
+            || self.machines.iter().any(has_left)
             || matches!(self.task, Task::Chore(chore) if at.holds(chore, cluster))
     }
 }
