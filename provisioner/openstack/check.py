@@ -159,8 +159,13 @@ class Inspection:
         suffixes = {"": ""}
         if name:
             types = self.cloud.get_all(CINDER, "/types", "volume_types")
-            name = only_one("volume type", name, "volume_type", [it for it in types if name in (it["id"], it["name"])])["name"]
-            suffixes[f"_{name}"] = f" of the type {name}"
+            kind = only_one("volume type", name, "volume_type", [it for it in types if name in (it["id"], it["name"])])
+        else:
+            kind = (self.cloud.find(CINDER, "/types/default") or {}).get("volume_type", {})
+        if kind:
+            suffixes[f"_{kind['name']}"] = f" of the type {kind['name']}"
+            if kind.get("extra_specs", {}).get("multiattach") == "<is> True":
+                raise Failure(f"the volume type {kind['name']} allows several writers: set `openstack.volume_type` to one without `multiattach`")
         usage = self.cloud.get(CINDER, f"/os-quota-sets/{self.cloud.project}", usage="True")["quota_set"]
         self.report_exhausted([
             (unit + words, usage[resource + suffix]["limit"], usage[resource + suffix]["in_use"], needed)
@@ -182,11 +187,16 @@ class Inspection:
 
     def data_disks(self) -> None:
         """The broker reports those of the clusters that it knows."""
-        for disk in find_volumes(self.cloud, data_disk_marks(self.settings.owner)):
+        disks = find_volumes(self.cloud, data_disk_marks(self.settings.owner))
+        attached_keys = {it.key for it in disks if it.server_ids}
+        for disk in disks:
+            if disk.status.startswith("error"):
+                self.warnings.append(f"{disk} is in the state {disk.status}, and cannot grow or move: have the cloud's operator reset it")
             is_old = self.cloud.now() - disk.created > CALL_TIMEOUT_SECONDS
-            if is_old and not disk.server_ids and not find_ports(self.cloud, Scope(self.settings.owner, disk.cluster).port_description()):
+            is_copy = disk.key in attached_keys
+            if is_old and not disk.server_ids and (is_copy or not find_ports(self.cloud, Scope(self.settings.owner, disk.cluster).port_description())):
                 self.warnings.append(
-                    f"nothing owns {disk}, because its cluster has no host: it may hold a tenant's data, "
+                    f"nothing owns {disk}, because {'that node uses another' if is_copy else 'its cluster has no host'}: it may hold a tenant's data, "
                     f"so run `openstack volume delete {disk.id}` only once you know that it does not"
                 )
 

@@ -60,8 +60,8 @@ class Holdings:
     def delete(self, cloud: Cloud) -> None:
         """Takes the next step. A port outlives its server, so that it can reveal one that a listing omits."""
         for server in self.servers:
-            if not server.is_leaving():
-                delete_server(cloud, server)
+            # Also one that is being deleted: its hypervisor may have died with the request.
+            delete_server(cloud, server)
         for port in self.ports:
             if all(port.id != it.port_id and port.device_id != it.id for it in self.servers):
                 delete_port(cloud, port.id)

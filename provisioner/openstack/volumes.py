@@ -95,7 +95,7 @@ def delete_volume(cloud: Cloud, volume: Volume) -> None:
     """Takes the next step for a volume that no server needs. Cinder itself refuses to delete or detach one that a server uses."""
     if volume.status in ("reserved", "attaching", "in-use", "detaching"):
         delete_stale_attachments(cloud, volume)
-    elif volume.status in ("available", "error"):
+    elif volume.status in ("available", "error", "error_extending"):
         try:
             cloud.delete(CINDER, f"/volumes/{volume.id}")
         except Rejected as error:

@@ -318,3 +318,39 @@ fn the_states_of_servers_are_listed_while_cinder_is_down() {
     );
     assert_eq!(listing["stopped"], json!(["shop-worker-1"]));
 }
+
+#[test]
+fn a_deletion_that_a_dead_hypervisor_has_dropped_is_repeated() {
+    for verb in ["destroy", "release"] {
+        let cloud = ScriptedCloud::start(|_| Fault::None).unwrap();
+        let host = call(&cloud, "acquire", "shop-worker-1");
+        let mut servers = cloud.all("servers");
+        servers[0]["OS-EXT-STS:task_state"] = json!("deleting");
+        cloud.set("servers", servers);
+        succeed(&cloud, verb, &disk_request("shop-worker-1", &host, 20));
+        assert_eq!(cloud.all("servers").len(), 0, "{verb}");
+    }
+}
+
+#[test]
+fn a_duplicate_of_a_data_disk_is_deleted_and_a_later_copy_never() {
+    let cloud = ScriptedCloud::start(|_| Fault::None).unwrap();
+    let host = call(&cloud, "acquire", "shop-worker-1");
+    let mut request = disk_request("shop-worker-1", &host, 20);
+    request["disk_id"] = succeed(&cloud, "attach", &request)["id"].take();
+    let mut volumes = cloud.all("volumes");
+    for (id, day) in [("duplicate", 1), ("copy", 2)] {
+        let mut other = volumes[0].clone();
+        (other["id"], other["status"]) = (json!(id), json!("available"));
+        other["attachments"] = json!([]);
+        other["created_at"] = json!(format!("2027-01-0{day}T00:00:05.000000"));
+        volumes.push(other);
+    }
+    cloud.set("volumes", volumes);
+    succeed(&cloud, "attach", &request);
+    assert_eq!(cloud.all("volumes").len(), 2);
+    succeed(&cloud, "release", &request);
+    succeed(&cloud, "release-disk", &request);
+    let [left] = cloud.all("volumes").try_into().unwrap();
+    assert_eq!(left["id"], "copy");
+}

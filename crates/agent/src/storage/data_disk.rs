@@ -120,15 +120,22 @@ fn await_device(DiskRequest { serial, bytes, .. }: &DiskRequest) -> Result<Strin
     let deadline = Instant::now() + DEVICE_TIMEOUT;
     loop {
         let link = find_link(system::names(LINKS)?, serial);
-        if let Some(device) = link.map(|name| format!("{LINKS}/{name}"))
-            && device_bytes(&device)? >= *bytes
-        {
-            return Ok(device);
+        let is_late = Instant::now() >= deadline;
+        if let Some(device) = link.map(|name| format!("{LINKS}/{name}")) {
+            let shown = device_bytes(&device)?;
+            if shown >= *bytes {
+                return Ok(device);
+            }
+            ensure!(
+                !is_late,
+                "{device} shows {} GiB of its {}: have the cloud stop and start the machine, or replace the node",
+                shown >> 30,
+                bytes >> 30
+            );
         }
         ensure!(
-            Instant::now() < deadline,
-            "{LINKS} has no disk of {} GiB with the serial number {serial}",
-            bytes >> 30
+            !is_late,
+            "{LINKS} has no disk with the serial number {serial}"
         );
         thread::sleep(Duration::from_millis(500));
     }

@@ -152,6 +152,9 @@ pub struct ReleaseDisk {
     pub cluster: String,
     /// The key of the disk.
     pub disk: String,
+    /// As [`Attach::disk_id`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_id: Option<String>,
     /// As [`Release::location`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,

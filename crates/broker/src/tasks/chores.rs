@@ -29,7 +29,8 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
             let before = session.cluster().health.unwrap_or_default();
             let report = session.check()?;
             hosts::ask_about_silent(session, &report, &before.unreachable)?;
-            disks::serve_claims(session, &report)
+            disks::serve_claims(session, &report)?;
+            disks::review_unowned(session)
         }
         Chore::Backup => {
             backup::take(session, "Taking a backup").and_then(|_| superseded::back_up(session))

@@ -169,6 +169,17 @@ fn order_room(
     })
 }
 
+/// Ends the report of disks that nothing owns, once the operator has deleted them. It stays while the provider fails.
+pub(super) fn review_unowned(session: &Session<'_>) -> Result<(), Failure> {
+    let cluster = session.cluster();
+    if !cluster.disks.unowned.is_empty()
+        && let Ok((_, listed)) = session.backend.list(&cluster.name)
+    {
+        session.update(|it| disks::note_unowned(it, &listed))?;
+    }
+    Ok(())
+}
+
 /// Deletes the disks whose nodes have left.
 pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
     let (cluster, at) = (session.cluster(), session.at());
@@ -180,6 +191,7 @@ pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
         let request = ReleaseDisk {
             cluster: cluster.name.clone(),
             disk: cluster.key_named(&disk.node),
+            disk_id: disk.id.clone(),
             location: disk.location.clone(),
         };
         session.backend.release_disk(&request, &permit)?;

@@ -225,7 +225,8 @@ fn move_leader(site: &Site<'_>, from: &str, to: &str, members: &[Member]) {
 /// flannel looks for its lease by address. Its value stays but for that, and so does the time that it has left.
 fn move_subnet(site: &Site<'_>, host: &str, old: IpAddr) -> Result<()> {
     let new = site.host(host)?.address;
-    let via = site.kube().master()?;
+    // The only master's API server is not running yet if that master has a new machine.
+    let (via, _) = voter(site, "")?;
     let leases = site
         .etcd(&via)
         .run(&["get", "--prefix", flannel::SUBNETS])?;

@@ -125,6 +125,9 @@ impl Run<'_> {
         if listing["disks"] != json!([]) {
             let mut request = request(key, &[]);
             request["disk"] = json!(self.disk_key());
+            if self.seed.is_multiple_of(2) {
+                request["disk_id"] = listing["disks"][0]["id"].clone();
+            }
             if self.rng.bool() {
                 self.kill("release-disk", &request, 7);
             }
