@@ -196,7 +196,7 @@ declare_mapping! {
         /// Maximum number of masters and workers in all of the tenant's clusters. The pool's hosts that it has used count until they are reinstalled.
         pub hosts: usize = required(integer(0..=100_000)) => hosts? as usize,
         /// The size up to which the data disks of all those hosts together may grow.
-        pub disks: u64 = defaulted(size(0, 1 << 50), json!("1TiB")),
+        pub disks: u64 = defaulted(size(0, 1 << 50).usually(10 << 30, 160 << 40), json!("1TiB")),
     }
 }
 

@@ -145,7 +145,7 @@ struct ReplaceArgs {
     /// Delete the volumes on it instead of moving them
     #[arg(long)]
     accept_data_loss: bool,
-    /// Its disk is gone: restore its volumes, or the control plane that has lost its quorum, from the newest restore point
+    /// Its machine and that machine's own disk are gone: move its data disk, or else restore its volumes, or the control plane that has lost its quorum, from the newest restore point
     #[arg(long, conflicts_with = "accept_data_loss")]
     disk_lost: bool,
     /// Withdraw an earlier request

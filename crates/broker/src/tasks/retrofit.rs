@@ -2,9 +2,11 @@
 
 use config::roles::Role;
 
+use super::rollout::CHECKS;
 use super::session::Session;
 use super::{converge, disks};
 use crate::decisions::disks::is_wanted;
+use crate::driver::Report;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{ReplaceRequest, Slot, Stage};
 
@@ -32,18 +34,38 @@ fn retrofit(session: &Session<'_>) -> Result<(), Failure> {
     }
     let mut result = Ok(());
     for Slot { name: node, .. } in nodes {
-        result = result.and(equip(session, node));
+        let report = await_health(session)?;
+        result = result.and(equip(session, node, &report));
     }
     result
 }
 
+/// The services of the previous node need a moment to start.
+fn await_health(session: &Session<'_>) -> Result<Report, Failure> {
+    for remaining in (0..CHECKS).rev() {
+        let report = session.check()?;
+        if session.cluster().is_healthy() {
+            return Ok(report);
+        }
+        if remaining == 0 || session.job.is_overdue() {
+            break;
+        }
+        session.progress("Waiting for the cluster to be healthy")?;
+        session
+            .backend
+            .sleep(session.at().config.operations.retry_after);
+    }
+    let message = "the cluster is unhealthy: repair it before its next upgrade";
+    Err(Failure::new(FailureKind::Step, message))
+}
+
 /// A worker's volumes move to a new worker while their pods run. Any other node copies its data in place, with its services stopped.
-fn equip(session: &Session<'_>, node: &str) -> Result<(), Failure> {
-    let (report, cluster) = (session.check()?, session.cluster());
+fn equip(session: &Session<'_>, node: &str, report: &Report) -> Result<(), Failure> {
+    let cluster = session.cluster();
     let Some(slot) = cluster.slot(node).filter(|it| it.request.is_none()) else {
         return Ok(());
     };
-    if report.is_up(node) != Some(true) || !cluster.is_healthy() {
+    if report.is_up(node) != Some(true) {
         return Ok(());
     }
     let claims = report.claims_on(node).unwrap_or_default();

@@ -7,7 +7,7 @@ use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Chore, Cluster, Drift, RolloutState, Subject, Upgrade, UpgradeState};
 
 /// Pods need a moment after a change.
-const CHECKS: u32 = 6;
+pub(super) const CHECKS: u32 = 6;
 
 pub(super) fn run(session: &Session<'_>, chore: Chore, subject: Subject) -> Result<(), Failure> {
     let mut part = session
