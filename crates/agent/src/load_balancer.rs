@@ -88,6 +88,9 @@ impl Controller for LoadBalancerController {
             return Ok(());
         };
         for (service, published) in services.iter().zip(published) {
+            if published.awaits_zone {
+                round.poll_again();
+            }
             let outcome = record(client, service, &published, &edge.settings.hostname).await;
             // These statuses mean that the Service was changed or deleted, which starts another round.
             round.note(allowing(409, allowing(404, outcome)));

@@ -120,6 +120,7 @@ impl Edge {
                 let outcome = if !taken.insert(host.clone()) {
                     Err(format!("an older Service has {host}"))
                 } else if spec.endpoints.is_empty() {
+                    published.awaits_zone |= !workers.known.is_empty();
                     Err("the cluster has no worker yet".to_owned())
                 } else if ca == self.ca
                     && obsolete.get(&host).is_some_and(|it| is_current(it, &spec))

@@ -48,6 +48,8 @@ pub(super) struct Wish {
 /// What became of a Service.
 #[derive(Debug, Default)]
 pub(super) struct Published {
+    /// Whether the route registry admits no worker's address yet. An apply adds a new one only after its Node has reported it.
+    pub awaits_zone: bool,
     pub assigned: Assignment,
     /// Each port that has a route: its own number, the name if it has one of its own, and the public port.
     pub served: Vec<(u16, Option<String>, u16)>,
